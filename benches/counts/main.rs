@@ -2,11 +2,7 @@
 //!
 //! Counts ignore cache contention and kernel time, but are reproducible under load and can
 //! therefore gate CI. Creating a benchmark's input and dropping its result are not counted.
-#![expect(
-    unreachable_pub,
-    clippy::disallowed_types,
-    reason = "triggered by gungraun's macros"
-)]
+#![expect(unreachable_pub, reason = "triggered by gungraun's macros")]
 
 mod baseline;
 #[path = "../disk.rs"]

@@ -96,16 +96,16 @@ fn check(data: &[u8]) {
     }
     let life = (usize::from(*steps) * 2).min(rest.len());
     let mut world = World::open(Files::default());
-    for step in rest[..life].chunks_exact(2) {
+    for step in rest[..life].as_chunks::<2>().0 {
         world.step(step[0], step[1]);
     }
-    let damage = rest[life..].chunks_exact(4);
-    if damage.len() == 0 {
+    let damage = rest[life..].as_chunks::<4>().0;
+    if damage.is_empty() {
         world.crash(usize::from(flags / 8));
         return world.check();
     }
     world.crash(usize::from(flags / 16));
-    damage.for_each(|fault| world.files.damage([fault[0], fault[1], fault[2], fault[3]]));
+    damage.iter().for_each(|&fault| world.files.damage(fault));
     world.forged = flags & 8 != 0;
     if world.forged {
         world.files.seal();

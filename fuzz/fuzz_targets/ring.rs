@@ -39,7 +39,11 @@ enum Op {
 /// argument. The encoding is dense so that nearly every mutation changes the run.
 fn check(data: &[u8]) {
     let [shape, rest @ ..] = data else { return };
-    let ops = rest.chunks_exact(2).map(|op| decode(op[0], op[1]));
+    let ops = rest
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .map(|op| decode(op[0], op[1]));
     let capacity = 1 << ((shape / 4) % 7);
     match shape % 4 {
         0 => Spsc::new(capacity).run(ops),

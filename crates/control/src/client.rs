@@ -64,7 +64,7 @@ impl Client {
                 false => unix::connect(&self.path)?,
             };
             stream.set_write_timeout(Some(TIMEOUT))?;
-            stream.set_read_timeout(Some(TIMEOUT).filter(|_| !request.is_untimed()))?;
+            stream.set_read_timeout((!request.is_untimed()).then_some(TIMEOUT))?;
             // The engine closes the connection when it refuses, and its reason can still be read.
             let _ = stream.write_all(&request.encode());
             read_response(BufReader::new(stream))

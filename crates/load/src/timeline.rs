@@ -61,7 +61,7 @@ impl Point {
     #[must_use]
     pub fn line(&self) -> String {
         let latency = |ns: Option<u64>| ns.map_or_else(|| "-".into(), units::duration);
-        let max = Some(self.end_to_end.max).filter(|_| self.end_to_end.count > 0);
+        let max = (self.end_to_end.count > 0).then_some(self.end_to_end.max);
         format!(
             "{:>4.0} s  sent {:>12}  received {:>12}  backlog {:>7}  p50 {:>7}  p99 {:>7}  max {:>7}",
             self.end_s(),

@@ -121,7 +121,7 @@ where
             let timeout = Duration::from_nanos(wake_ns.saturating_sub(self.clock.now_ns()));
             // The wait also ends if a thread has to be looked at sooner than planned. `is_done` comes
             // first, because it registers the waker that hears of a spare becoming free.
-            waiter.wait(Some(timeout).filter(|_| wake_ns < u64::MAX), |waker| {
+            waiter.wait((wake_ns < u64::MAX).then_some(timeout), |waker| {
                 let was_done = is_done(self.run, waker);
                 self.replace_overdue(waker);
                 (was_done || self.recheck_ns() < wake_ns).then_some(())

@@ -111,7 +111,7 @@ fn delayed_entries_that_a_later_ttl_removes_are_counted() {
     for durability in [Durability::Memory, Durability::Synced] {
         for is_attached in [true, false] {
             let mut fixture = Fixture::new(durability);
-            let _consumer = Some(fixture.join(Shared, |it| it)).filter(|_| is_attached);
+            let _consumer = is_attached.then_some(fixture.join(Shared, |it| it));
             fixture.send("a");
             fixture.send_delayed(&["b"], 100 * SECOND);
             fixture.send_delayed(&["c"], SECOND);

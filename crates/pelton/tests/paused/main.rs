@@ -124,6 +124,10 @@ fn check_call(call: impl Fn(&World)) {
 
 struct Task;
 
+#[expect(
+    clippy::manual_noop_waker,
+    reason = "a real task has a reference count"
+)]
 impl Wake for Task {
     fn wake(self: Arc<Self>) {}
 }

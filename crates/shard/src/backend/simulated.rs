@@ -439,7 +439,10 @@ impl Inner {
     }
 
     fn next_due_ns(&self, shard: usize) -> Option<u64> {
-        let meta = Some(self.devices[shard].meta_due_ns).filter(|_| self.meta.in_flight(shard));
+        let meta = self
+            .meta
+            .in_flight(shard)
+            .then_some(self.devices[shard].meta_due_ns);
         self.devices[shard].due_ns.iter().copied().chain(meta).min()
     }
 

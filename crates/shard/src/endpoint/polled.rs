@@ -34,7 +34,7 @@ impl PolledProducers {
         for (word, polled) in self.bits.iter_mut().enumerate() {
             let mut fresh = ready.peek(word) & !*polled;
             while fresh != 0 {
-                let bit = fresh & fresh.wrapping_neg();
+                let bit = fresh.isolate_lowest_one();
                 let slot = word as u32 * 64 + bit.trailing_zeros();
                 if !producers.contains(slot) {
                     ready.clear(word, bit);

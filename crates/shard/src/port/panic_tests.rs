@@ -15,6 +15,7 @@ impl Wake for Panics {
 
 struct PanicsWhenDropped;
 
+#[expect(clippy::manual_noop_waker, reason = "dropping this waker panics")]
 impl Wake for PanicsWhenDropped {
     fn wake(self: Arc<Self>) {}
 }

@@ -62,8 +62,8 @@ impl SimulatedTail {
         // The second word of a block names its topic, once it has been used.
         for (offset, words) in self.parts.try_iter().filter(|it| it.1[1] != 0) {
             let block = &mut file[offset..][..words.len() * 8];
-            for (bytes, word) in block.chunks_exact_mut(8).zip(words) {
-                bytes.copy_from_slice(&word.to_le_bytes());
+            for (bytes, word) in block.as_chunks_mut().0.iter_mut().zip(words) {
+                *bytes = word.to_le_bytes();
             }
             if self.has_lost_power {
                 let lost = block.chunks_mut(SECTOR).filter(|_| rng.one_in(misses));

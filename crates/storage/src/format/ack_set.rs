@@ -115,10 +115,7 @@ impl RecoveredSet {
 
     pub(crate) fn merge(&mut self, fragment: &Fragment<'_>) {
         self.total = self.total.min(fragment.total);
-        let words = fragment.words.chunks_exact(8).filter_map(|word| {
-            let bytes = word.try_into().ok()?;
-            Some(u64::from_le_bytes(bytes))
-        });
+        let words = (fragment.words.as_chunks().0.iter()).map(|word| u64::from_le_bytes(*word));
         for (at, word) in (fragment.first..).zip(words) {
             if at < self.words.len() {
                 self.words[at] &= word;

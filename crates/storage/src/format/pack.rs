@@ -403,7 +403,7 @@ mod tests {
             });
             let (runs, mut file) = (runs.collect::<Vec<_>>(), Vec::new());
             let hints = |entry| Hints { publish_ms: entry, deadline_ms: entry % 2, ..Hints::default() };
-            let mut page = PageBuilder::new(&mut file, Some(32).filter(|_| !is_in_place));
+            let mut page = PageBuilder::new(&mut file, (!is_in_place).then_some(32));
             let (mut entries, mut offset) = (Vec::new(), 32);
             for entry in runs.iter().cloned().flatten() {
                 let follows = is_in_place && entry % 2 == 0;

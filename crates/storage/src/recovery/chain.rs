@@ -285,8 +285,8 @@ impl ScannedFiles {
             plan.records_from = from;
             plan.checkpoint = number;
         }
-        for index in plan.records_from..end.files {
-            self.list[index].read_records(read)?;
+        for file in self.list[..end.files].iter_mut().skip(plan.records_from) {
+            file.read_records(read)?;
         }
         let chain = &self.list[..end.files];
         let from = plan.records_from;
@@ -439,8 +439,10 @@ fn segment_records(chain: &[ScannedFile], floor_seq: u64) -> (OrderedSet<u64>, O
         let ids = || {
             record
                 .payload
-                .chunks_exact(8)
-                .filter_map(|id| Some(u64::from_le_bytes(id.try_into().ok()?)))
+                .as_chunks()
+                .0
+                .iter()
+                .map(|id| u64::from_le_bytes(*id))
         };
         match record.kind {
             // Later lists belong to incomplete checkpoints.

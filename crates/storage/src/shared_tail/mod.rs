@@ -266,7 +266,7 @@ impl SharedTail {
             return;
         };
         while let Some(lease) = leases.get(bits.trailing_zeros() as usize) {
-            let bit = bits & bits.wrapping_neg();
+            let bit = bits.isolate_lowest_one();
             visit(lease, bit);
             bits ^= bit;
         }

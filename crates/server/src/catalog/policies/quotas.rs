@@ -64,7 +64,7 @@ impl Quotas {
         if quota.limit_size.min(quota.limit_time) < UNLIMITED {
             return Err(invalid("a limit is 0 or more, or -1 (none)"));
         }
-        let of_type = |kind| Some(quota).filter(|_| only == Some(kind));
+        let of_type = |kind| (only == Some(kind)).then_some(quota);
         Ok(match only {
             None => Quotas::untyped(quota),
             Some(_) => Quotas {

@@ -341,8 +341,7 @@ impl World {
             let owed = repeats.unwrap_or(Owed::Entry(life.entries.len()));
             of.owed.insert(sequence, owed);
             of.next_sequence += 1;
-            life.entries
-                .extend(Some(entry).filter(|_| repeats.is_none()));
+            life.entries.extend(repeats.is_none().then_some(entry));
             let taken = self.shards[shard].core.publish(id, offered, self.now);
             if !taken {
                 // A held publish is abandoned; later steps publish new entries.

@@ -61,7 +61,7 @@ impl Habits {
     pub(super) fn policy(&self, seed: u16, old: &Policy) -> Policy {
         let rng = &mut Rng(seed.into());
         let is_aging = old.message_ttl_seconds + old.max_delivery_lag_millis > 0;
-        let ages = Some(self.ages).filter(|_| is_aging || rng.below(4) > 0);
+        let ages = (is_aging || rng.below(4) > 0).then_some(self.ages);
         let (message_ttl_seconds, max_delivery_lag_millis) = ages.unwrap_or_default();
         let mut rate = || match self.has_rates {
             true => DispatchRate {

@@ -93,7 +93,7 @@ impl Machine {
     pub(super) fn open(&mut self, now: Now, rng: &mut Rng) -> Result<(Opened, u64), Violation> {
         let failed = |what| violation("recovery", what);
         // A power cut can leave no trace of a ledger, whose id must not be used again.
-        self.options.opened_us = Some(now.wall_ms * 1_000).filter(|_| self.store.is_durable());
+        self.options.opened_us = self.store.is_durable().then_some(now.wall_ms * 1_000);
         let replayed = self.replay(rng).map_err(failed)?;
         let map = |log: &mut Log, options: &mut Options| {
             options.tail_entries = self.tail_entries;

@@ -101,7 +101,7 @@ fn policy(rng: &mut Rng) -> Policy {
             0 => DeadlineAction::Drop,
             _ => DeadlineAction::DeadLetter,
         },
-        dead_letter: Some(dead_letter).filter(|_| one_of(&[0, 1, 1]) == 1),
+        dead_letter: (one_of(&[0, 1, 1]) == 1).then_some(dead_letter),
         ..Policy::default()
     })
 }

@@ -151,7 +151,7 @@ impl History<'_> {
             job.nacks = [seen.redeliveries; 2];
         }
         job.state = State::Running { attempt };
-        job.messages = Some(seen.messages.len() as u32).filter(|_| !job.has_late_part);
+        job.messages = (!job.has_late_part).then_some(seen.messages.len() as u32);
         self.timeouts
             .insert((self.attempts[attempt].until, attempt));
     }

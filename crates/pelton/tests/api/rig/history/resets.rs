@@ -56,7 +56,7 @@ impl History<'_> {
             // A seek erases all attempts except crashes.
             *job = Job {
                 state,
-                messages: Some(entry.messages).filter(|_| is_kept && !may_be_thinned),
+                messages: (is_kept && !may_be_thinned).then_some(entry.messages),
                 is_optional: is_ahead != Some(true) || !is_kept,
                 is_loose: false,
                 deaths: job.deaths + crashes + u32::from(job.is_unfinished() && job.starts > 0),

@@ -151,7 +151,7 @@ fn draw_sub(world: &Simulation, topic: usize, plan: &Plan) -> SubPlan {
         sub.key_rate = world.one_in(2).then_some(fast);
     }
     if !matches!(style, ExactHandler | Stage) && !world.one_in(3) {
-        sub.backoff = Some((ms(50), ms(1_000))).filter(|_| style == Workers || !world.one_in(3));
+        sub.backoff = (style == Workers || !world.one_in(3)).then_some((ms(50), ms(1_000)));
         sub.timeouts = vec![
             world
                 .pick(&[None, Some(ms(500)), Some(ms(2_000))])

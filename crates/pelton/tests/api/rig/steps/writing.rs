@@ -116,7 +116,7 @@ impl Run<'_, '_> {
             other => {
                 let has_stopped = other.is_err();
                 drop(other);
-                self.writers.extend(Some(writer).filter(|_| !has_stopped));
+                self.writers.extend((!has_stopped).then_some(writer));
                 self.held.extend(inputs);
                 return None;
             }

@@ -115,7 +115,7 @@ impl Scene {
             let other = driver
                 .run_until(engine.topic("ids").durability(Durability::Memory).begin())
                 .expect("opens");
-            let window = other.begin_set_id_window(Duration::from_secs(60), 262_144);
+            let window = other.begin_set_id_window(Duration::from_secs(60), 655_360);
             driver.run_until(window).expect("it is within the limit");
         }
         let pools = match scale {

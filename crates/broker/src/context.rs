@@ -56,7 +56,7 @@ impl Ctx {
         let mut scheduler = Scheduler::default();
         scheduler.tails.opening_entries = options.tail_entries;
         Self {
-            tracking: Tracking::new(log.tracking_limit()),
+            tracking: Tracking::new(log.tracking_limits()),
             log,
             now: Now::default(),
             isolation: Isolation::default(),
@@ -111,7 +111,7 @@ impl Ctx {
             for slot in self.tracking.replace(old, new) {
                 self.retry_soon(slot);
             }
-            self.log.set_tracking_bytes(self.tracking.memory().0);
+            self.log.set_tracking_bytes(self.tracking.bytes());
         }
     }
 

@@ -35,7 +35,7 @@ impl Charge {
     }
 
     fn total(self) -> u64 {
-        self.active + self.listed + self.ids
+        self.active + self.listed
     }
 }
 
@@ -43,6 +43,8 @@ impl Charge {
 #[derive(Debug)]
 pub(crate) struct Tracking {
     limit: u64,
+    /// Ids have a limit of their own, so they hold up no subscription.
+    id_limit: u64,
     used: Charge,
     /// The ids that the windows of the topics allow together.
     windows: u64,
@@ -51,9 +53,10 @@ pub(crate) struct Tracking {
 }
 
 impl Tracking {
-    pub(crate) fn new(limit: u64) -> Self {
+    pub(crate) fn new((limit, id_limit): (u64, u64)) -> Self {
         Self {
             limit,
+            id_limit,
             used: Charge::default(),
             windows: 0,
             waiting: OrderedSet::new(),
@@ -65,9 +68,14 @@ impl Tracking {
         (self.used.total(), self.limit)
     }
 
-    /// Returns how many ids fit in half of the limit, which any topic may fill.
+    /// Returns the bytes in use, including those of ids.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.used.total() + self.used.ids
+    }
+
+    /// Returns how many ids fit in the part of their memory that any topic may fill.
     pub(crate) fn ids_max(&self) -> u64 {
-        self.limit / 2 / ID_MEMORY_BYTES
+        self.id_limit / 5 * 4 / ID_MEMORY_BYTES
     }
 
     /// Returns whether a topic that remembers `held` ids may add one.
@@ -76,7 +84,7 @@ impl Tracking {
     /// which have filled the memory are the ones that are refused. With the default limit, the
     /// reserve leaves one further topic its whole default window.
     ///
-    /// The reserve is a quarter of `ids_max`, or 65,536 ids by default. A topic may use it while
+    /// The reserve is a quarter of `ids_max`. A topic may use it while
     /// its own ids take at most a quarter of the room that is still free.
     pub(crate) fn has_room_for_id(&self, held: u64) -> bool {
         let reserve = self.ids_max() / 4;

@@ -90,6 +90,8 @@ pub struct Options {
     pub log_index_bytes: u64,
     /// Memory for what subscriptions know of their unacked and delayed entries.
     pub tracking_bytes: u64,
+    /// Memory for the ids of idempotent sends.
+    pub id_bytes: u64,
     /// Size of the collector's buffer; a multiple of 4 KiB.
     pub collect_bytes: u32,
     /// The most that the collector writes at once while it keeps up; a multiple of 4 KiB.
@@ -144,6 +146,7 @@ impl Default for Options {
             index_bytes: 16 << 20,
             log_index_bytes: 48 << 20,
             tracking_bytes: 64 << 20,
+            id_bytes: 100 << 20,
             collect_bytes: 8 << 20,
             collect_write_bytes: 256 << 10,
             entry_bytes_max: (5 << 20) + (16 << 10),

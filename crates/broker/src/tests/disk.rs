@@ -27,6 +27,8 @@ pub(super) struct FakeDisk {
     pub(super) packs_early: bool,
     /// The limit on tracking for the next log opened on this disk.
     pub(super) tracking_bytes: Option<u64>,
+    /// Likewise for ids.
+    pub(super) id_bytes: Option<u64>,
     /// [`Options::tail_entries`](crate::Options::tail_entries) of the next broker opened on this disk.
     pub(super) tail_entries: Option<u8>,
     /// The next log opened on this disk finds that its last blocks are lost, and accepts that.
@@ -48,6 +50,7 @@ impl FakeDisk {
             meta: self.meta,
             read_buffers: self.read_buffers,
             tracking_bytes: self.tracking_bytes,
+            id_bytes: self.id_bytes,
             packs_early: self.packs_early,
             tail_entries: self.tail_entries,
             is_cut: self.is_cut,
@@ -67,6 +70,7 @@ impl FakeDisk {
             ..LogOptions::default()
         };
         options.tracking_bytes = self.tracking_bytes.unwrap_or(options.tracking_bytes);
+        options.id_bytes = self.id_bytes.unwrap_or(options.id_bytes);
         if std::mem::take(&mut self.is_cut) {
             (options.reached, options.accept_loss) = (u64::MAX, true);
         }

@@ -6,8 +6,7 @@ use pelton_storage::{Durability, ID_MEMORY_BYTES, IdHash};
 use super::disk::FakeDisk;
 use super::world::World;
 use crate::{
-    Event, IdWindow, MemoryPart, OpenProducer, Outcome, ProducerId, Publish, Reply, Request,
-    TopicId, TopicOp, Why,
+    Event, IdWindow, OpenProducer, Outcome, ProducerId, Publish, Reply, Request, TopicId, TopicOp,
 };
 
 const LIMIT: u64 = 128 << 10;
@@ -18,7 +17,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 fn world() -> World {
     let mut disk = FakeDisk::default();
-    disk.tracking_bytes = Some(LIMIT);
+    (disk.tracking_bytes, disk.id_bytes) = (Some(LIMIT), Some(LIMIT / 8 * 5));
     World::reopen(disk, Durability::Synced)
 }
 
@@ -74,34 +73,17 @@ impl Other {
 }
 
 #[test]
-fn a_subscription_that_waits_for_the_memory_of_ids_goes_on_however_they_are_freed() {
-    let ways: [fn(&mut World, &Other); 4] = [
-        |world, _| {
-            world.pass_until_ms(MINUTE_MS + 5_000);
-        },
-        |world, other| other.set_window(world, 1),
-        |world, other| world.broker.force_delete(other.id),
-        |world, _| drop(world.broker.release_topic("u").unwrap()),
-    ];
-    for (way, free) in ways.into_iter().enumerate() {
-        let mut world = world();
-        world.config.capped = true;
-        let other = Other::open(&mut world, "u", 1);
-        other.set_window(&mut world, ROOM);
-        assert_eq!(other.send(&mut world, ROOM), ROOM);
-        let consumer = world.attach(0);
-        world.publish(600, 1);
-        world.flow(consumer, 1 << 20);
-        world.pass_ns(SECOND_NS);
-        assert!(world.got.len() < 600, "{}", world.got.len());
-        let part = MemoryPart::Tracking;
-        assert!(matches!(world.why()[0].1, Why::MemoryFull { part: it, .. } if it == part));
-        world.pass_ns(SECOND_NS);
-
-        free(&mut world, &other);
-        world.pass_ns(SECOND_NS);
-        assert_eq!(world.got.len(), 600, "way {way}");
-    }
+fn ids_hold_up_no_subscription() {
+    let mut world = world();
+    world.config.capped = true;
+    let other = Other::open(&mut world, "u", 1);
+    other.set_window(&mut world, ROOM);
+    assert_eq!(other.send(&mut world, ROOM), ROOM);
+    let consumer = world.attach(0);
+    world.publish(600, 1);
+    world.flow(consumer, 1 << 20);
+    world.pass_ns(SECOND_NS);
+    assert_eq!(world.got.len(), 600);
 }
 
 #[test]

@@ -94,7 +94,7 @@ impl Topic {
     /// Blocks until the setting is durable.
     ///
     /// Each id takes 128 bytes. With the default [memory limit](crate::Builder::memory_limit), the topics of
-    /// a shard can remember 262,144 together. If their windows add up to more, the shard logs the
+    /// a shard can remember 655,360 together. If their windows add up to more, the shard logs the
     /// warning `id_windows_too_large`, and refuses new ids of the larger topics once that room is
     /// full.
     ///

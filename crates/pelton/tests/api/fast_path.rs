@@ -197,7 +197,7 @@ fn ids_go_through_the_shard_while_their_windows_exceed_its_memory() {
     );
     let other = fixture.engine.topic("other").begin();
     let other = fixture.driver.run_until(other).unwrap();
-    let window = other.begin_set_id_window(Duration::from_secs(60), 262_144);
+    let window = other.begin_set_id_window(Duration::from_secs(60), 655_360);
     fixture.driver.run_until(window).unwrap();
     assert_eq!(
         [(); 2].map(|()| needs_turn(&mut fixture, &mut consumer)),

@@ -115,12 +115,12 @@ fn bad_ids_and_windows_are_refused() {
     for (time, ids, cause) in [
         (Duration::ZERO, 1, "zero"),
         (LONG, 0, "zero"),
-        (LONG, 262_145, "memory"),
+        (LONG, 655_361, "memory"),
     ] {
         let error = topic.set_id_window(time, ids).unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
-    topic.set_id_window(LONG, 262_144).unwrap();
+    topic.set_id_window(LONG, 655_360).unwrap();
 }
 
 #[test]
@@ -174,9 +174,9 @@ fn windows_of_partitions_that_exceed_the_room_are_logged_also_after_a_restart() 
             f.after_shutdown().run_briefly();
         })
     };
-    assert_logged(&set_windows(65_536), &[]);
+    assert_logged(&set_windows(163_840), &[]);
     let line: &[&str] = &["id_windows_too_large", "p-partition-", "set_id_window"];
-    assert_logged(&set_windows(100_000), &[line, line]);
+    assert_logged(&set_windows(200_000), &[line, line]);
 }
 
 #[test]

@@ -23,6 +23,8 @@ const SPARE_SLOTS: u64 = 2;
 const BACKLOG: u64 = 256;
 /// The most that the tracking of unacked and delayed entries takes from the backlog and deliveries.
 const TRACKING: u64 = 64;
+/// Likewise for the ids of idempotent sends.
+const IDS: u64 = 100;
 
 // The parts that only durable topics use.
 const LOG_INDEX: u64 = 48;
@@ -180,6 +182,7 @@ impl Sizing<'_> {
         derive!(index_bytes, false, stored(PACK_INDEX));
         derive!(log_index_bytes, false, stored(LOG_INDEX));
         derive!(tracking_bytes, false, part(TRACKING));
+        derive!(id_bytes, false, part(IDS));
         derive!(collect_bytes, false, collector as u32);
         derive!(
             lent_bytes_max,

@@ -19,13 +19,13 @@ impl Log {
         }
     }
 
-    /// Returns [`crate::Options::tracking_bytes`].
+    /// Returns [`crate::Options::tracking_bytes`] and [`crate::Options::id_bytes`].
     #[must_use]
-    pub fn tracking_limit(&self) -> u64 {
-        self.options.tracking_bytes
+    pub fn tracking_limits(&self) -> (u64, u64) {
+        (self.options.tracking_bytes, self.options.id_bytes)
     }
 
-    /// Takes the memory with which subscriptions track entries out of [`MemoryLimits::held_bytes`].
+    /// Takes the memory of tracked entries and of ids out of [`MemoryLimits::held_bytes`].
     pub fn set_tracking_bytes(&mut self, bytes: u64) {
         self.topics.cache_mut().set_tracking_bytes(bytes);
     }

@@ -70,6 +70,7 @@ static void policies(queue q) {
     INVALID("typo", pelton_topic_update_policy(q.topic, "{\"messageTTL\":5,\"typo\":1}", &error));
     INVALID("typo", pelton_topic_update_policy(q.topic, "{\"retention\":{\"typo\":null}}", &error));
     INVALID("messageTTL", pelton_topic_update_policy(q.topic, "{\"messageTTL\":\"long\"}", &error));
+    INVALID("id", pelton_topic_set_id_time(q.topic, 0, &error));
     INVALID("id", pelton_topic_set_id_window(q.topic, 0, 0, &error));
     OK(pelton_topic_policy(q.topic, &after, &error));
     CHECK(contained(after, before));

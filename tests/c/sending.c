@@ -50,6 +50,9 @@ static void ids_are_remembered_within_their_window(queue q) {
     CHECK(is_duplicate(q.producer, &a));
     CHECK(!is_duplicate(q.producer, &b));
     CHECK(!is_duplicate(q.producer, &a));
+    OK(pelton_topic_set_id_time(q.topic, HOUR, &error));
+    CHECK(!is_duplicate(q.producer, &b));
+    CHECK(is_duplicate(q.producer, &a));
 }
 
 static void sequences_resume(queue q) {

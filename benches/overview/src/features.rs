@@ -21,8 +21,8 @@ pub(crate) const RATE_LIMIT_PER_S: u64 = 1_000_000_000;
 /// A deadline that no message misses.
 pub(crate) const DEADLINE_NS: u64 = 60_000_000_000;
 
-/// A topic remembers this many ids by default.
-const IDS_MAX: usize = 10_000;
+/// The number of ids that the topic and its peer remember.
+pub(crate) const IDS_MAX: usize = 10_000;
 
 /// The feature that a peer implements on top of its channel, to match the topic.
 #[derive(Clone, Copy, Debug)]

@@ -20,8 +20,11 @@ pub(crate) const WORKERS: usize = 4;
 
 fn open_topic(engine: &Engine) -> Result<(Topic, pelton::Sender)> {
     let jobs = engine.topic("jobs").open()?; // recipe
+    jobs.set_id_time(Duration::from_hours(24))?; // recipe
     jobs.create_subscription("workers", InitialPosition::Earliest)?; // recipe
     let sender = jobs.sender().open()?; // recipe
+    // No shard has room for a day of ids at these rates, so the topic gets the same count as its peer.
+    jobs.set_id_window(Duration::from_hours(24), features::IDS_MAX as u32)?;
     Ok((jobs, sender))
 }
 

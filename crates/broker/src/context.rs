@@ -11,6 +11,7 @@ use crate::api::{
 };
 use crate::consumer::Consumers;
 use crate::dead_letter::DeadLetters;
+use crate::id_room::{IdRoom, Surroundings};
 use crate::isolation::Isolation;
 use crate::metrics::Metrics;
 use crate::sampling::Sampler;
@@ -37,6 +38,7 @@ pub(crate) struct Ctx {
     pub(crate) unclaimed_bytes_max: u64,
     pub(crate) scheduler: Scheduler,
     pub(crate) tracking: Tracking,
+    pub(crate) ids: IdRoom,
     pub(crate) isolation: Isolation,
     /// Whether any entry waits for its atomic write, so that a cumulative ack has to pass over it.
     pub(crate) has_committing_inputs: bool,
@@ -55,8 +57,10 @@ impl Ctx {
     pub(crate) fn new(log: Log, options: &Options) -> Self {
         let mut scheduler = Scheduler::default();
         scheduler.tails.opening_entries = options.tail_entries;
+        let (tracking_bytes, id_bytes) = log.tracking_limits();
         Self {
-            tracking: Tracking::new(log.tracking_limits()),
+            tracking: Tracking::new(tracking_bytes),
+            ids: IdRoom::new(id_bytes),
             log,
             now: Now::default(),
             isolation: Isolation::default(),
@@ -104,15 +108,38 @@ impl Ctx {
         retry_ns
     }
 
-    /// Changes what a subscription or topic uses of the memory for tracking. If that frees some,
+    /// Changes what a subscription uses of the memory for tracking. If that frees some,
     /// the subscriptions that wait for it try again.
     pub(crate) fn replace_charge(&mut self, old: Charge, new: Charge) {
         if old != new {
             for slot in self.tracking.replace(old, new) {
                 self.retry_soon(slot);
             }
-            self.log.set_tracking_bytes(self.tracking.bytes());
+            self.report_tracking();
         }
+    }
+
+    /// Calls `change` with the room for ids, and then takes their memory out of the log's.
+    #[inline]
+    pub(crate) fn change_ids<T>(
+        &mut self,
+        change: impl FnOnce(&mut IdRoom, &mut Surroundings<'_>) -> T,
+    ) -> T {
+        let bytes = self.ids.bytes();
+        let mut at = Surroundings {
+            log: &mut self.log,
+            scheduler: &mut self.scheduler,
+            now_ms: self.now.wall_ms,
+        };
+        let result = change(&mut self.ids, &mut at);
+        if self.ids.bytes() != bytes {
+            self.report_tracking();
+        }
+        result
+    }
+
+    fn report_tracking(&mut self) {
+        (self.log).set_tracking_bytes(self.tracking.memory().0 + self.ids.bytes());
     }
 
     pub(crate) fn poison(&mut self, error: String) {

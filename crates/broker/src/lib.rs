@@ -16,7 +16,7 @@
 //! | `subscription` | cursor, acks, redelivery, delayed delivery, dispatch, seeks |
 //! | `metadata`, `selector`, `warning` | metadata transactions; the choice of the next consumer; likely mistakes |
 //! | `context` | the log, clock and output queues that the parts above work with |
-//! | `consumer`, `dead_letter`, `metrics` | permits; the dead-letter outbox; shard counters |
+//! | `consumer`, `dead_letter`, `id_room`, `metrics` | permits; the dead-letter outbox; the room for message ids; shard counters |
 //! | `scheduler`, `ids` | work lists and timers; typed indices |
 //! | [`fake`] | the in-memory metadata store of simulations and tests |
 //! | `api` | events, requests, policies and statistics |
@@ -31,6 +31,7 @@ mod context;
 mod dead_letter;
 mod deferred_acks;
 pub mod fake;
+mod id_room;
 mod ids;
 mod isolation;
 pub mod keys;

@@ -5,7 +5,7 @@
 //! The queues of keyed pools share a quarter of the limit with the times of delayed entries.
 
 use pelton_ordered::OrderedSet;
-use pelton_storage::{ID_MEMORY_BYTES, SharedMemoryLimit, TopicSlot};
+use pelton_storage::{SharedMemoryLimit, TopicSlot};
 
 /// The most that the tracking of one entry is taken to cost.
 const ENTRY_BYTES_MAX: u64 = 384;
@@ -14,26 +14,16 @@ const WAITING_JOB_BYTES: u64 = 64;
 /// The queues of a keyed pool may take this much however small the limit is.
 const QUEUE_BYTES_MIN: u64 = 8 << 10;
 
-/// The bytes that count towards the limit, of one subscription or topic, or of all.
+/// The bytes that count towards the limit, of one subscription or of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Charge {
     /// Entries that are delivered or wait for redelivery.
     pub(crate) active: u64,
     /// The delivery times that are in memory, and the queues of keyed pools.
     pub(crate) listed: u64,
-    /// The ids of idempotent sends.
-    pub(crate) ids: u64,
 }
 
 impl Charge {
-    /// Returns the charge of a topic that remembers `count` ids.
-    pub(crate) fn of_ids(count: u64) -> Charge {
-        Charge {
-            ids: count * ID_MEMORY_BYTES,
-            ..Charge::default()
-        }
-    }
-
     fn total(self) -> u64 {
         self.active + self.listed
     }
@@ -43,22 +33,16 @@ impl Charge {
 #[derive(Debug)]
 pub(crate) struct Tracking {
     limit: u64,
-    /// Ids have a limit of their own, so they hold up no subscription.
-    id_limit: u64,
     used: Charge,
-    /// The ids that the windows of the topics allow together.
-    windows: u64,
     /// Topics with a subscription that waits for room.
     waiting: OrderedSet<TopicSlot>,
 }
 
 impl Tracking {
-    pub(crate) fn new((limit, id_limit): (u64, u64)) -> Self {
+    pub(crate) fn new(limit: u64) -> Self {
         Self {
             limit,
-            id_limit,
             used: Charge::default(),
-            windows: 0,
             waiting: OrderedSet::new(),
         }
     }
@@ -66,45 +50,6 @@ impl Tracking {
     /// Returns the bytes in use and their limit.
     pub(crate) fn memory(&self) -> (u64, u64) {
         (self.used.total(), self.limit)
-    }
-
-    /// Returns the bytes in use, including those of ids.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.used.total() + self.used.ids
-    }
-
-    /// Returns how many ids fit in the part of their memory that any topic may fill.
-    pub(crate) fn ids_max(&self) -> u64 {
-        self.id_limit / 5 * 4 / ID_MEMORY_BYTES
-    }
-
-    /// Returns whether a topic that remembers `held` ids may add one.
-    ///
-    /// Beyond [`Self::ids_max`] there is a reserve for topics that hold few ids, so that the topics
-    /// which have filled the memory are the ones that are refused. With the default limit, the
-    /// reserve leaves one further topic its whole default window.
-    ///
-    /// The reserve is a quarter of `ids_max`. A topic may use it while
-    /// its own ids take at most a quarter of the room that is still free.
-    pub(crate) fn has_room_for_id(&self, held: u64) -> bool {
-        let reserve = self.ids_max() / 4;
-        let limit = SharedMemoryLimit {
-            bytes: self.ids_max() + reserve,
-            reserve,
-        };
-        limit.has_room(self.used.ids / ID_MEMORY_BYTES, held, 1)
-    }
-
-    /// Replaces the number of ids that a topic's window allows. Returns whether it has grown, and
-    /// the windows now exceed [`Self::ids_max`].
-    pub(crate) fn replace_window(&mut self, old: u32, new: u32) -> bool {
-        self.windows = self.windows + u64::from(new) - u64::from(old);
-        new > old && !self.do_windows_fit()
-    }
-
-    /// Returns whether every topic can fill its window, so that no id is refused.
-    pub(crate) fn do_windows_fit(&self) -> bool {
-        self.windows <= self.ids_max()
     }
 
     /// Returns the bytes that a subscription may use without being charged.
@@ -163,7 +108,6 @@ impl Tracking {
     pub(crate) fn replace(&mut self, old: Charge, new: Charge) -> OrderedSet<TopicSlot> {
         self.used.active = self.used.active + new.active - old.active;
         self.used.listed = self.used.listed + new.listed - old.listed;
-        self.used.ids = self.used.ids + new.ids - old.ids;
         match new.total() < old.total() {
             true => std::mem::take(&mut self.waiting),
             false => OrderedSet::new(),

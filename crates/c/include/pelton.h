@@ -544,8 +544,13 @@ pelton_status pelton_topic_update_policy(const pelton_topic *topic,
                                          const char *json,
                                          pelton_error **error);
 
-// Makes the topic remember the newest `ids` message ids for `time_ns`. The default is 10,000 for
-// 10 minutes.
+// Makes the topic remember each message id for the whole `time_ns`. The default is 10 minutes while
+// the shard has room for the ids, and at least 2.
+pelton_status pelton_topic_set_id_time(const pelton_topic *topic,
+                                       uint64_t time_ns,
+                                       pelton_error **error);
+
+// Like `pelton_topic_set_id_time`, but the topic remembers only its newest `ids`.
 pelton_status pelton_topic_set_id_window(const pelton_topic *topic,
                                          uint64_t time_ns,
                                          uint32_t ids,

@@ -868,6 +868,9 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
     void update_policy(const std::string &json) const {
         detail::run(pelton_topic_update_policy, get(), detail::c_str(json));
     }
+    void set_id_time(Duration time) const {
+        detail::run(pelton_topic_set_id_time, get(), time.ns());
+    }
     void set_id_window(Duration time, std::uint32_t ids) const {
         detail::run(pelton_topic_set_id_window, get(), time.ns(), ids);
     }

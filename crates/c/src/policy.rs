@@ -42,8 +42,21 @@ pub extern "C" fn pelton_topic_update_policy(
     })
 }
 
-/// Makes the topic remember the newest `ids` message ids for `time_ns`. The default is 10,000 for
-/// 10 minutes.
+/// Makes the topic remember each message id for the whole `time_ns`. The default is 10 minutes while
+/// the shard has room for the ids, and at least 2.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_topic_set_id_time(
+    topic: Option<&pelton_topic>,
+    time_ns: u64,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let topic = &required(topic, "topic")?.0;
+        Ok(topic.set_id_time(Duration::from_nanos(time_ns))?)
+    })
+}
+
+/// Like `pelton_topic_set_id_time`, but the topic remembers only its newest `ids`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_topic_set_id_window(
     topic: Option<&pelton_topic>,

@@ -119,17 +119,11 @@ warnings! {
             were cancelled",
         remedy: "let jobs check has_timed_out and is_cancelled, or raise spare_threads",
     }
-    /// The id windows of a shard's topics add up to more ids than it has room for. Counts the
-    /// windows that were set or first used beyond that room, not messages.
-    IdWindowsTooLarge = "id_windows_too_large" {
-        text: "has an id window that, with those of the shard's other topics and partitions, \
-            exceeds the memory for ids, so new ids can be refused",
-        remedy: "lower the counts with set_id_window, or raise the memory limit",
-    }
     /// A message was refused, because its shard has no memory for another id.
     IdMemoryFull = "id_memory_full" {
         text: "refuses messages with new ids, because the shard's memory for ids is full",
-        remedy: "shorten the windows of its topics with set_id_window, or raise the memory limit",
+        remedy: "give this topic a shorter time with set_id_time or a count with set_id_window, \
+            or raise the memory limit",
     }
     /// A job has run for longer than the `warn_after` of its workers. Counts attempts.
     JobSlow = "job_slow" {}

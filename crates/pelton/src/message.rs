@@ -231,7 +231,7 @@ impl<'a> Message<'a> {
     /// The receipt then has the position of that message, and [says so](crate::Receipt::is_duplicate).
     ///
     /// An id has 1 to [`ID_BYTES_MAX`] bytes, and applies to all producers of the topic. It is as durable
-    /// as its message, and is remembered for [a window](crate::Topic::set_id_window), also after the
+    /// as its message, and is remembered for [a time](crate::Topic::set_id_time), also after the
     /// message was acknowledged. Only a 128-bit hash is kept, so consumers do not see the id.
     ///
     /// A message with an id cannot be part of a batch. Each partition remembers its own ids, so resend a message

@@ -74,6 +74,19 @@ pub const TOPIC_FAMILIES: [(&str, Kind, &str, Get<TopicStats>); 7] = [
     ),
 ];
 
+/// The name and help text of a gauge that only topics with ids have.
+pub const OLDEST_ID_FAMILY: (&str, &str) = (
+    "pelton_topic_oldest_id_age_seconds",
+    "Age of the oldest message id that the topic remembers.",
+);
+
+/// Writes a topic's series of [`OLDEST_ID_FAMILY`], if it has one.
+pub fn oldest_id(page: &mut Page, labels: &[(&str, &str)], topic: &TopicStats) {
+    if let Some(ms) = topic.oldest_id_age_ms {
+        page.decimal(labels, ms as f64 / 1e3);
+    }
+}
+
 /// The name, help text and value of each gauge that has a series per subscription.
 pub const SUBSCRIPTION_FAMILIES: [(&str, &str, Get<SubscriptionStats>); 11] = [
     (

@@ -110,8 +110,8 @@ pub use shared_tail::{
 pub use stats::LogStats;
 pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};
-pub use topic::id_marks::MarksFit;
-pub use topic::ids::{ClockStep, ID_MEMORY_BYTES};
+pub use topic::ids::clock_step::ClockStep;
+pub use topic::ids::{ID_MEMORY_BYTES, IdUpkeep, SentIds};
 pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};
 pub use topic::{Condensation, Kept, Opening, Reconciled, TailRun, TailSize, TailView, Thinned};

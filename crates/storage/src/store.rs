@@ -191,7 +191,7 @@ impl Store {
     /// See [`crate::Log::prepare_files`].
     pub(crate) fn prepare_files(&mut self, execute: &mut Execute<'_>) -> Result<(), DiskError> {
         let (allocator, io) = (&mut self.allocator, &mut self.io);
-        allocator.reclaim(self.writer.synced_seq(), io);
+        self.writer.reclaim(allocator, io);
         let result = allocator.prepare_files(self.writer.position().page, io, execute);
         self.admission.fit(&self.writer, allocator, &io.segments);
         // The first `Written` entry would otherwise wait for the sync of the epoch.
@@ -817,7 +817,7 @@ impl Store {
             }
             OpClass::Commit | OpClass::Sync => {
                 self.writer.on_synced(done, topics, io, events)?;
-                self.allocator.reclaim(self.writer.synced_seq(), io);
+                self.writer.reclaim(&mut self.allocator, io);
             }
             OpClass::Read | OpClass::Store => {
                 if let Some(done) = self.collector.on_done(done, &io.segments) {

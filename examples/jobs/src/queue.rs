@@ -27,7 +27,7 @@ impl Queue {
                 ..DeadLetter::default()
             });
         })?;
-        topic.set_id_window(Duration::from_hours(24), 100_000)?;
+        topic.set_id_time(Duration::from_hours(24))?;
         let sender = topic.sender().open()?;
         Ok(Queue { topic, sender })
     }

@@ -334,7 +334,10 @@ mod tests {
     fn the_window_and_the_limits_keep_their_stored_keys_and_the_window_is_the_programs() {
         let policy = Policy {
             deduplication_limits: Some(DeduplicationLimits::default()),
-            id_window: IdWindow { millis: 5, ids: 7 },
+            id_window: IdWindow {
+                millis: Some(5),
+                ids: Some(7),
+            },
             ..Policy::default()
         };
         let mut record = TopicRecord::new("t", TopicKey(1), 0, Durability::Synced);

@@ -3,22 +3,34 @@
 use serde::{Deserialize, Serialize};
 
 /// How long a topic remembers the ids of idempotent sends. An id is forgotten at either limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct IdWindow {
-    /// The time from the first send. Default: 10 minutes.
-    pub millis: u64,
-    /// The number of newest ids. Default: 10,000.
-    pub ids: u32,
+    /// The time from the first send. With `None`, that is 10 minutes while the shard has room for the ids, and at
+    /// least 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub millis: Option<u64>,
+    /// The number of newest ids, or `None` for any number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ids: Option<u32>,
 }
 
-impl Default for IdWindow {
-    fn default() -> Self {
-        Self {
-            millis: 10 * 60 * 1_000,
-            ids: 10_000,
-        }
+impl IdWindow {
+    /// Returns the time for which an id is kept while there is room, in milliseconds.
+    #[must_use]
+    pub fn longest_ms(self) -> u64 {
+        self.millis.unwrap_or(10 * 60 * 1_000)
+    }
+
+    /// Returns the time before which no id is forgotten to make room, in milliseconds.
+    #[must_use]
+    pub fn least_ms(self) -> u64 {
+        self.millis.unwrap_or(2 * 60 * 1_000)
+    }
+
+    pub(crate) fn count_max(self) -> u32 {
+        self.ids.unwrap_or(u32::MAX)
     }
 }
 

@@ -66,7 +66,7 @@ impl Policy {
             age_quota: _,
             // Only names without a producer are forgotten.
             deduplication_limits: _,
-            // See `Ids::credit`.
+            // See `Topic::id_credit`.
             id_window: _,
         } = self;
         let ages_ms = [

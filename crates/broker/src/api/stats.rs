@@ -143,6 +143,9 @@ pub struct TopicStats {
     pub terminated: bool,
     /// The size limit of its backlog quota.
     pub backlog_bytes_max: Option<u64>,
+    /// The age of the oldest message id that it remembers, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oldest_id_age_ms: Option<u64>,
     /// Its writes, from the first one on.
     #[serde(skip)]
     pub writes: Option<Box<WriteCounts>>,

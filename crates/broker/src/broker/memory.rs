@@ -2,7 +2,7 @@
 
 use std::cell::LazyCell;
 
-use pelton_storage::{ClockStep, ID_MEMORY_BYTES, MemoryUse};
+use pelton_storage::{ClockStep, MemoryUse, SentIds};
 
 use super::Broker;
 use crate::api::{Explanation, MemoryPart, Now, Paged, Reason, TopicId, TopicMemory, Why};
@@ -67,7 +67,7 @@ impl Broker {
                 sum.tracking += sub.usage().bytes(log);
             }
             sum.state += state as u64;
-            sum.tracking += log.id_count(slot) * ID_MEMORY_BYTES;
+            sum.tracking += log.ids(slot).map_or(0, SentIds::bytes);
             sum.tracked_index += records;
             sum.untouched_backlog += log.untouched_bytes(slot);
         }
@@ -79,7 +79,7 @@ impl Broker {
     #[cold]
     pub fn run_upkeep(&mut self, now: Now, steps: impl Iterator<Item = ClockStep>) {
         self.cx.now = now;
-        self.topics.step_ids(steps, &mut self.cx);
+        self.cx.change_ids(|room, at| room.follow(steps, at));
         (self.shrinker).run(&mut self.topics, &mut self.subs, &mut self.cx);
     }
 

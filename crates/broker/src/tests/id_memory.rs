@@ -1,4 +1,6 @@
-//! The ids of idempotent sends, in a shard with little memory for tracking.
+//! The ids of idempotent sends, in a shard with little memory for them.
+
+use std::ops::Range;
 
 use pelton_metrics::Warning;
 use pelton_storage::{Durability, ID_MEMORY_BYTES, IdHash};
@@ -9,15 +11,16 @@ use crate::{
     Event, IdWindow, OpenProducer, Outcome, ProducerId, Publish, Reply, Request, TopicId, TopicOp,
 };
 
-const LIMIT: u64 = 128 << 10;
-/// The ids that fit in their half of the limit.
-const ROOM: u32 = (LIMIT / 2 / ID_MEMORY_BYTES) as u32;
+/// The size of the room in ids, and the number with which it is full.
+const ROOM: u32 = 1_280;
+const FULL: u32 = 1_200;
 const MINUTE_MS: u64 = 60_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
 fn world() -> World {
     let mut disk = FakeDisk::default();
-    (disk.tracking_bytes, disk.id_bytes) = (Some(LIMIT), Some(LIMIT / 8 * 5));
+    (disk.tracking_bytes, disk.id_bytes) =
+        (Some(128 << 10), Some(u64::from(ROOM) * ID_MEMORY_BYTES));
     World::reopen(disk, Durability::Synced)
 }
 
@@ -44,17 +47,19 @@ impl Other {
         Other { id, producer }
     }
 
-    fn set_window(&self, world: &mut World, ids: u32) {
-        let millis = MINUTE_MS;
-        let set = TopicOp::SetIdWindow(IdWindow { millis, ids });
+    fn set_time(&self, world: &mut World, millis: u64) {
+        let set = TopicOp::SetIdWindow(IdWindow {
+            millis: Some(millis),
+            ids: None,
+        });
         world.ask(Request::Topic(self.id, set)).unwrap();
     }
 
-    /// Sends the ids below `count`, and returns how many were stored.
-    fn send(&self, world: &mut World, count: u32) -> u32 {
+    /// Sends some ids, and returns how many were stored.
+    fn send(&self, world: &mut World, ids: Range<u32>) -> u32 {
         world.run_until_idle();
         world.receipts.clear();
-        for sequence in 0..count.into() {
+        for sequence in ids.map(u64::from) {
             let entry = Publish {
                 messages: 1,
                 sequence,
@@ -72,13 +77,20 @@ impl Other {
     }
 }
 
+fn open<const N: usize>(world: &mut World) -> [Other; N] {
+    std::array::from_fn(|at| Other::open(world, &format!("u{at}"), at as u32 + 1))
+}
+
+fn id_bytes(world: &World) -> u64 {
+    world.broker.memory_page("").content.tracking
+}
+
 #[test]
 fn ids_hold_up_no_subscription() {
     let mut world = world();
     world.config.capped = true;
-    let other = Other::open(&mut world, "u", 1);
-    other.set_window(&mut world, ROOM);
-    assert_eq!(other.send(&mut world, ROOM), ROOM);
+    let [other] = open(&mut world);
+    assert_eq!(other.send(&mut world, 0..ROOM), FULL);
     let consumer = world.attach(0);
     world.publish(600, 1);
     world.flow(consumer, 1 << 20);
@@ -87,43 +99,89 @@ fn ids_hold_up_no_subscription() {
 }
 
 #[test]
-fn topics_that_fill_the_room_for_ids_leave_some_to_others_and_forget_none() {
-    let mut world = world();
-    let large = [("u", 1), ("v", 2)].map(|(name, slot)| Other::open(&mut world, name, slot));
-    large.iter().for_each(|it| it.set_window(&mut world, ROOM));
-    assert_eq!(large[0].send(&mut world, ROOM / 2), ROOM / 2);
-    assert_eq!(large[1].send(&mut world, ROOM / 2 + 7), ROOM / 2);
-    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 7);
-    assert_eq!(world.broker.memory_page("").content.tracking, LIMIT / 2);
-
-    // Each takes a fifth of what is left of the reserve.
-    let small = [("w", 3), ("x", 4)].map(|(name, slot)| Other::open(&mut world, name, slot));
-    assert_eq!(small.each_ref().map(|it| it.send(&mut world, 30)), [25, 20]);
-    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 5 + 10);
-    for topic in &large {
-        assert_eq!(topic.send(&mut world, ROOM / 2), 0);
+fn the_room_is_free_again_however_the_ids_go() {
+    let ways: [fn(&mut World, &Other); 4] = [
+        |world, _| _ = world.pass_until_ms(11 * MINUTE_MS),
+        |world, other| {
+            other.set_time(world, 1);
+            world.pass_ns(2 * SECOND_NS);
+        },
+        |world, other| world.broker.force_delete(other.id),
+        |world, _| drop(world.broker.release_topic("u0").unwrap()),
+    ];
+    for (way, free) in ways.into_iter().enumerate() {
+        let mut world = world();
+        let [first, second] = open(&mut world);
+        assert_eq!(first.send(&mut world, 0..ROOM), FULL);
+        assert!((16 * 1_200..=32 * 1_280).contains(&id_bytes(&world)));
+        free(&mut world, &first);
+        assert_eq!(id_bytes(&world), 0, "way {way}");
+        assert_eq!(second.send(&mut world, 0..ROOM), FULL, "way {way}");
     }
-    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 0, "duplicates");
-
-    world.pass_until_ms(11 * MINUTE_MS);
-    assert_eq!(world.broker.memory_page("").content.tracking, 0);
-    assert_eq!(large[1].send(&mut world, ROOM), ROOM);
 }
 
 #[test]
-fn windows_that_exceed_the_room_together_are_warned_of() {
-    let warnings = |world: &mut World| world.take_warnings(Warning::IdWindowsTooLarge);
+fn a_full_room_refuses_the_largest_topic_and_forgets_no_young_id() {
     let mut world = world();
-    let [u, v, w] = [("u", 1), ("v", 2), ("w", 3)].map(|it| Other::open(&mut world, it.0, it.1));
-    u.set_window(&mut world, ROOM / 2);
-    v.set_window(&mut world, ROOM / 2);
-    assert_eq!(warnings(&mut world), 0, "w has had no id");
-    v.set_window(&mut world, ROOM / 2 + 1);
-    assert_eq!(warnings(&mut world), 1);
-    v.send(&mut world, 3);
-    world.broker.force_delete(u.id);
-    v.set_window(&mut world, ROOM);
-    assert_eq!(warnings(&mut world), 0);
-    w.send(&mut world, 3);
-    assert_eq!(warnings(&mut world), 1, "its default window");
+    let [large, medium, small] = open(&mut world);
+    assert_eq!(medium.send(&mut world, 0..300), 300);
+    assert_eq!(large.send(&mut world, 0..907), 900);
+    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 7);
+    assert_eq!(medium.send(&mut world, 300..340), 40);
+    assert_eq!(small.send(&mut world, 0..30), 30);
+    assert_eq!(large.send(&mut world, 900..901), 0);
+    world.take_warnings(Warning::IdMemoryFull);
+
+    world.pass_until_ms(2 * MINUTE_MS - 1_000);
+    assert_eq!(large.send(&mut world, 0..900), 0);
+    assert_eq!(medium.send(&mut world, 0..340), 0);
+    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 0, "duplicates");
+}
+
+#[test]
+fn two_large_topics_leave_the_reserve_to_the_others() {
+    let mut world = world();
+    let [first, second, small] = open(&mut world);
+    for id in 0..ROOM {
+        for topic in [&first, &second] {
+            topic.send(&mut world, id..id + 1);
+        }
+    }
+    assert_eq!(small.send(&mut world, 0..60), 60);
+}
+
+#[test]
+fn only_ids_without_a_named_time_make_room_and_the_oldest_go_first() {
+    let mut world = world();
+    let [named, newer, older, busy] = open(&mut world);
+    named.set_time(&mut world, 5 * MINUTE_MS);
+    assert_eq!(named.send(&mut world, 0..300), 300);
+    assert_eq!(older.send(&mut world, 0..300), 300);
+    world.pass_until_ms(MINUTE_MS);
+    assert_eq!(newer.send(&mut world, 0..300), 300);
+    world.pass_until_ms(4 * MINUTE_MS);
+    assert_eq!(older.send(&mut world, 0..300), 0, "there is room");
+
+    assert_eq!(busy.send(&mut world, 0..500), 500);
+    assert_eq!(newer.send(&mut world, 0..300), 0);
+    assert_eq!(older.send(&mut world, 250..300), 0);
+    assert_eq!(older.send(&mut world, 0..1), 1);
+    assert_eq!(busy.send(&mut world, 500..ROOM), FULL - 300 - 1 - 500);
+    world.take_warnings(Warning::IdMemoryFull);
+    assert_eq!(named.send(&mut world, 0..300), 0);
+    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 0, "duplicates");
+}
+
+/// With the default limit, the same share of the room is 25,000 ids a second.
+#[test]
+fn a_rate_that_two_minutes_have_room_for_is_sustained() {
+    let mut world = world();
+    let [topic] = open(&mut world);
+    for step in 0..600 {
+        world.pass_ns(SECOND_NS * 41 / 40);
+        assert_eq!(topic.send(&mut world, step * 10..step * 10 + 10), 10);
+        let oldest = step.saturating_sub(117) * 10;
+        assert_eq!(topic.send(&mut world, oldest..oldest + 1), 0, "{step}");
+    }
+    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 0);
 }

@@ -141,7 +141,7 @@ impl Topics {
         self.sweeper.remove(id, cx);
         topic.cancel_sweep(cx);
         topic.cancel_eviction(cx);
-        topic.refund_ids(cx);
+        topic.ids.leave_shard(cx);
         topic.unclaimed.leave_shard(cx);
         topic.names.set_timer(topic.info.id, u64::MAX, cx);
         topic.load.leave_shard(id, cx);

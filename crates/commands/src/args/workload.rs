@@ -139,7 +139,7 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, value_name = "R", value_parser = at_least_1::<i64>)]
     dispatch_rate: Option<i64>,
 
-    /// Gives each message an id, which its topic remembers
+    /// Gives each message an id. A topic remembers its newest 10,000
     #[arg(long)]
     ids: bool,
 

@@ -40,6 +40,9 @@ const POLLED_MAX: usize = 64;
 const SWEPT_MAX: usize = 16;
 const SLICE: usize = 8;
 
+/// A workload can send ids faster than a shard has room for with any useful time, so its topics name a count.
+const ID_WINDOW: (Duration, u32) = (Duration::from_mins(10), 10_000);
+
 /// Wakes the driver's thread, and names the consumer that has become ready.
 struct Wakeup {
     consumer: Option<(usize, Sender<usize>)>,
@@ -402,6 +405,10 @@ impl Transport for Embedded<'_> {
     }
 
     fn open_producer(&mut self, partition: usize) -> Result<(), LoadError> {
+        if self.workload.ids {
+            let (time, count) = ID_WINDOW;
+            (self.deadline).wait(self.partitions[partition].begin_set_id_window(time, count))?;
+        }
         let producer = self.partitions[partition]
             .producer()
             .queue(self.tuning.queue)

@@ -598,10 +598,15 @@ impl Builder {
         checked.map_err(|why| OpenError::Options(why.to_owned()))
     }
 
-    /// Sets the memory with which each shard tracks unacked entries, and that for its ids.
+    /// Sets the memory with which each shard tracks unacked entries.
     pub(super) fn tracking_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.tracking_bytes = bytes;
-        self.options.log.id_bytes = bytes / 8 * 5 + 5;
+        self
+    }
+
+    /// Sets the memory for each shard's ids.
+    pub(super) fn id_bytes(mut self, bytes: u64) -> Builder {
+        self.options.log.id_bytes = bytes;
         self
     }
 

@@ -179,6 +179,11 @@ impl EngineMetrics {
                 page.number(&[("topic", &topic.name)], get(topic));
             }
         }
+        let (name, help) = exposition::OLDEST_ID_FAMILY;
+        page.family(name, Kind::Gauge, help);
+        for topic in self.topics() {
+            exposition::oldest_id(&mut page, &[("topic", &topic.name)], topic);
+        }
         for (name, help, get) in SUBSCRIPTION_FAMILIES {
             page.family(name, Kind::Gauge, help);
             self.subscriptions()

@@ -44,6 +44,7 @@ pub struct Simulation {
     world: World,
     memory_backlog_bytes: Option<u64>,
     tracking_bytes: Option<u64>,
+    id_bytes: Option<u64>,
     max_unacked_messages: u64,
     is_prepared: bool,
     has_recorder: bool,
@@ -58,6 +59,7 @@ impl Engine {
             world: World::new(seed),
             memory_backlog_bytes: None,
             tracking_bytes: None,
+            id_bytes: None,
             max_unacked_messages: 0,
             is_prepared: false,
             has_recorder: false,
@@ -75,12 +77,19 @@ impl Simulation {
         self
     }
 
-    /// Sets the memory with which each shard tracks unacked entries and ids, so that a short run
-    /// can fill it.
+    /// Sets the memory with which each shard tracks unacked entries, so that a short run can fill it.
     #[doc(hidden)]
     #[must_use]
     pub fn tracking_bytes(mut self, bytes: u64) -> Simulation {
         self.tracking_bytes = Some(bytes);
+        self
+    }
+
+    /// Likewise for the ids of messages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn id_bytes(mut self, bytes: u64) -> Simulation {
+        self.id_bytes = Some(bytes);
         self
     }
 
@@ -168,6 +177,9 @@ impl Simulation {
         }
         if let Some(bytes) = self.tracking_bytes {
             builder = builder.tracking_bytes(bytes);
+        }
+        if let Some(bytes) = self.id_bytes {
+            builder = builder.id_bytes(bytes);
         }
         if let Some(entries) = self.tail_entries {
             builder.options.tail_entries = Some(entries);

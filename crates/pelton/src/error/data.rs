@@ -374,9 +374,11 @@ pub enum ReceiptError {
          sequence; send only those that are not stored yet"
     )]
     PartlyDuplicate,
-    /// The [ids](crate::Message::id) that the shard's topics remember fill their memory.
+    /// The [ids](crate::Message::id) that the shard's topics remember fill their memory, and this topic holds the
+    /// most of it, or more than its share of the reserve.
     #[error(
-        "the entry was not stored: the shard has no memory for another id; shorten the topics' id windows, or raise memory_limit"
+        "the entry was not stored: the shard has no memory for another id of this topic; give the topic a \
+         shorter time with set_id_time or a count with set_id_window, or raise memory_limit"
     )]
     IdMemoryFull,
     /// The pair was created by 0.2.0 or 0.3.0, and cannot store [ids](crate::Message::id) yet.

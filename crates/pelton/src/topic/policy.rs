@@ -89,17 +89,26 @@ impl Topic {
         Ok(policy)
     }
 
-    /// Sets how long the topic remembers the [ids](crate::Message::id) of messages: for `time` after
-    /// their first send, and only the newest `ids` of them. The default is 10 minutes and 10,000 ids.
-    /// Blocks until the setting is durable.
+    /// Makes the topic remember the [id](crate::Message::id) of each message for the whole `time` after its first
+    /// send. By default that is 10 minutes while there is room, and at least 2. Blocks until the setting is durable.
     ///
-    /// Each id takes 128 bytes. With the default [memory limit](crate::Builder::memory_limit), the topics of
-    /// a shard can remember 655,360 together. If their windows add up to more, the shard logs the
-    /// warning `id_windows_too_large`, and refuses new ids of the larger topics once that room is
-    /// full.
+    /// The topics of a shard share a quarter of its [memory limit](crate::Builder::memory_limit) for ids, which holds
+    /// 3 million by default. When that is full, the topic with the most refuses new ones with
+    /// [`IdMemoryFull`](crate::error::ReceiptError::IdMemoryFull). So a time of 24 hours allows 35 ids a second.
     ///
-    /// A default window counts in that sum once its topic has had an id. Each id also takes 40
-    /// bytes in each checkpoint of the log.
+    /// # Errors
+    /// Fails if the time is zero.
+    pub fn set_id_time(&self, time: Duration) -> Result<(), Error> {
+        self.call(Action::SetPolicy, || self.begin_set_id_time(time))
+    }
+
+    /// The non-blocking form of [`Topic::set_id_time`].
+    pub fn begin_set_id_time(&self, time: Duration) -> Pending<Result<(), Error>> {
+        self.begin_id_window(time, None)
+    }
+
+    /// Like [`Topic::set_id_time`], but the topic remembers only its newest `ids`. That bounds their memory at any
+    /// rate of sends. A resend after that many other ids is stored again, however soon it comes.
     ///
     /// # Errors
     /// Fails if either limit is zero, or the shard has no memory for that many ids.
@@ -109,7 +118,11 @@ impl Topic {
 
     /// The non-blocking form of [`Topic::set_id_window`].
     pub fn begin_set_id_window(&self, time: Duration, ids: u32) -> Pending<Result<(), Error>> {
-        let millis = nanos(time).div_ceil(1_000_000);
+        self.begin_id_window(time, Some(ids))
+    }
+
+    fn begin_id_window(&self, time: Duration, ids: Option<u32>) -> Pending<Result<(), Error>> {
+        let millis = Some(nanos(time).div_ceil(1_000_000));
         let window = update!(IdWindow {
             millis,
             ids,

@@ -181,8 +181,10 @@ fn only_the_first_id_and_duplicates_go_through_the_shard() {
 }
 
 #[test]
-fn ids_go_through_the_shard_while_their_windows_exceed_its_memory() {
-    let (mut fixture, mut consumer) = leased();
+fn ids_go_through_the_shard_while_their_room_is_full() {
+    let mut fixture = Fixture::open(Engine::simulated(1).id_bytes(20 << 10), Memory);
+    let mut consumer = fixture.join(Shared, |it| it);
+    open_tail(&mut fixture, &mut [&mut consumer]);
     let mut ids = (0u32..).map(u32::to_le_bytes);
     let mut needs_turn = |fixture: &mut Fixture, consumer: &mut Consumer| {
         let id = ids.next().unwrap();
@@ -197,8 +199,12 @@ fn ids_go_through_the_shard_while_their_windows_exceed_its_memory() {
     );
     let other = fixture.engine.topic("other").begin();
     let other = fixture.driver.run_until(other).unwrap();
-    let window = other.begin_set_id_window(Duration::from_secs(60), 655_360);
-    fixture.driver.run_until(window).unwrap();
+    let mut filler = fixture.driver.run_until(other.producer().begin()).unwrap();
+    for id in (0..600u32).map(u32::to_le_bytes) {
+        let receipt = filler.send_message(Message::from("f").id(&id)).unwrap();
+        _ = fixture.driver.run_until(receipt);
+    }
+    fixture.run_briefly();
     assert_eq!(
         [(); 2].map(|()| needs_turn(&mut fixture, &mut consumer)),
         [true, true]

@@ -1,19 +1,20 @@
 //! Idempotent sends.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use pelton::SubscriptionKind::Shared;
-use pelton::diagnostics::Warning;
 use pelton::error::{ReceiptError, SendError};
 use pelton::producers::ID_BYTES_MAX;
-use pelton::{Durability, Engine, Message, Position};
+use pelton::simulation::Simulation;
+use pelton::{Driver, Durability, Engine, Message, Position, Producer};
 
 use crate::common::{LONG, memory, small};
 use crate::fixture::Fixture;
 use crate::silent_losses::{assert_logged, logged};
-use crate::snapshot::Stats;
+use crate::volume::volume;
 
 fn send(f: &mut Fixture, id: &str) -> (Position, bool) {
     let message = Message::new(id.as_bytes()).id(id.as_bytes());
@@ -115,68 +116,142 @@ fn bad_ids_and_windows_are_refused() {
     for (time, ids, cause) in [
         (Duration::ZERO, 1, "zero"),
         (LONG, 0, "zero"),
-        (LONG, 655_361, "memory"),
+        (LONG, 3_072_001, "memory"),
     ] {
         let error = topic.set_id_window(time, ids).unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
-    topic.set_id_window(LONG, 655_360).unwrap();
+    topic.set_id_window(LONG, 3_072_000).unwrap();
+}
+
+/// Sends some ids in bursts, and returns how many were new, duplicates and refused.
+fn send_all(driver: &mut Driver, producer: &mut Producer, ids: Range<u32>) -> [u32; 3] {
+    let mut counts = [0; 3];
+    for first in ids.clone().step_by(100) {
+        let burst = (first..ids.end.min(first + 100)).map(u32::to_le_bytes);
+        let send = |id: [u8; 4]| producer.send_message(Message::new(b"").id(&id)).unwrap();
+        for mut receipt in Vec::from_iter(burst.map(send)) {
+            counts[match driver.run_until(&mut receipt) {
+                Ok(_) => usize::from(receipt.is_duplicate()),
+                Err(error) => {
+                    assert_eq!(error, ReceiptError::IdMemoryFull);
+                    2
+                }
+            }] += 1;
+        }
+        driver.run_for(Duration::from_micros(10));
+    }
+    counts
+}
+
+fn open_producer(f: &mut Fixture, name: &str) -> Producer {
+    let topic = f.engine.topic(name).durability(Durability::Memory).begin();
+    let topic = f.driver.run_until(topic).unwrap();
+    f.driver.run_until(topic.producer().begin()).unwrap()
 }
 
 #[test]
-fn a_shard_without_memory_refuses_new_ids_and_keeps_the_old() {
-    let engine = Engine::in_memory().memory_limit(64 << 20).open().unwrap();
-    let fill = |name: u32| {
-        let mut producer = engine
-            .topic(name.to_string())
-            .open()
-            .unwrap()
-            .producer()
-            .open()
+fn a_time_is_kept_for_any_number_of_ids_and_a_gauge_shows_the_oldest() {
+    const IDS: u32 = 12_000;
+    for (time, seconds) in [(None, 600), (Some(Duration::from_hours(24)), 24 * 3_600)] {
+        let mut f = Fixture::new(Durability::Synced);
+        if let Some(time) = time {
+            f.driver.run_until(f.topic.begin_set_id_time(time)).unwrap();
+        }
+        assert_eq!(
+            send_all(&mut f.driver, &mut f.producer, 0..IDS),
+            [IDS, 0, 0]
+        );
+        f.driver.run_for(Duration::from_secs(seconds - 10));
+        let mut f = f.after_power_cut();
+        let page = f.driver.run_until(f.engine.begin_metrics()).unwrap();
+        let page = page.to_prometheus();
+        let (_, age) = page
+            .split_once("pelton_topic_oldest_id_age_seconds{")
             .unwrap();
-        let send = |id: u32| {
-            producer
-                .send_message(Message::new(b"").id(&id.to_le_bytes()))
-                .unwrap()
+        let age: f64 = age.split([' ', '\n']).nth(1).unwrap().parse().unwrap();
+        assert!((seconds - 10..seconds).contains(&(age as u64)), "{age}");
+        assert_eq!(
+            send_all(&mut f.driver, &mut f.producer, 0..IDS),
+            [0, IDS, 0]
+        );
+        f.driver.run_for(Duration::from_secs(20));
+        assert_eq!(send_all(&mut f.driver, &mut f.producer, 0..10), [10, 0, 0]);
+    }
+}
+
+/// The quick run has a fiftieth of the default memory.
+#[test]
+fn the_topics_of_a_shard_share_room_for_3_million_ids() {
+    let (divisor, bytes) = volume((50, Some(2 << 20)), (1, None));
+    for topics in [1, 40] {
+        let world = bytes
+            .into_iter()
+            .fold(Engine::simulated(1), Simulation::id_bytes);
+        let mut f = Fixture::open(world, Durability::Memory);
+        let open = |it: u32| {
+            let topic = f
+                .engine
+                .topic(it.to_string())
+                .durability(Durability::NonPersistent);
+            let topic = f.driver.run_until(topic.begin()).unwrap();
+            f.driver.run_until(topic.producer().begin()).unwrap()
         };
-        let receipts = Vec::from_iter((0..5_000).map(send));
-        producer
-            .flush()
-            .map(|()| receipts.iter().all(|it| it.is_duplicate()))
-    };
-    let full = (0..100)
-        .find(|&it| fill(it) == Err(ReceiptError::IdMemoryFull))
-        .unwrap();
-    assert_eq!(fill(0), Ok(true));
-    let counters = engine.stats().unwrap().merged().counters;
-    assert!((1..=5_000).contains(&counters.warnings(Warning::IdMemoryFull)));
-    let idle = engine
-        .topic("idle")
-        .open()
-        .unwrap()
-        .sender()
-        .open()
-        .unwrap();
-    idle.store(Message::new(b"").id(b"first")).unwrap();
-    engine.delete_topic("0").unwrap();
-    assert_eq!(fill(full), Ok(false));
+        let mut producers = Vec::from_iter((0..topics).map(open));
+        let each = 3_000_000 / divisor / topics;
+        for first in (0..each).step_by(500) {
+            for producer in &mut producers {
+                assert_eq!(
+                    send_all(&mut f.driver, producer, first..first + 500),
+                    [500, 0, 0]
+                );
+            }
+        }
+        for producer in &mut producers {
+            assert_eq!(send_all(&mut f.driver, producer, 0..100), [0, 100, 0]);
+        }
+        let memory = f.driver.run_until(f.engine.begin_memory()).unwrap();
+        assert!(
+            memory[0].tracking <= (100 << 20) / u64::from(divisor),
+            "{memory:?}"
+        );
+    }
 }
 
 #[test]
-fn windows_of_partitions_that_exceed_the_room_are_logged_also_after_a_restart() {
-    let set_windows = |ids| {
-        logged(|| {
-            let mut f = Fixture::new(Durability::Synced);
-            let topic = f.engine.topic("p").begin_partitioned(4);
-            let topic = f.driver.run_until(topic).unwrap();
-            let set = topic.begin_set_id_window(LONG, ids);
-            f.driver.run_until(set).unwrap();
-            f.after_shutdown().run_briefly();
-        })
-    };
-    assert_logged(&set_windows(163_840), &[]);
-    let line: &[&str] = &["id_windows_too_large", "p-partition-", "set_id_window"];
-    assert_logged(&set_windows(200_000), &[line, line]);
+fn a_full_room_refuses_the_largest_topic_and_names_the_remedies() {
+    let lines = logged(|| {
+        let mut f = Fixture::open(Engine::simulated(1).id_bytes(320 << 10), Durability::Memory);
+        let mut other = open_producer(&mut f, "other");
+        assert_eq!(send_all(&mut f.driver, &mut other, 0..1_000), [1_000, 0, 0]);
+        // The shard can take 100 ms to see appended ids, and a block holds more of them than this tiny reserve.
+        let burst = |at: u32| {
+            f.driver.run_for(Duration::from_millis(200));
+            send_all(&mut f.driver, &mut f.producer, at * 100..(at + 1) * 100)[0]
+        };
+        let stored: u32 = (0..90).map(burst).sum();
+        assert!((8_000..8_700).contains(&stored), "{stored}");
+        assert_eq!(
+            send_all(&mut f.driver, &mut f.producer, 0..100),
+            [0, 100, 0]
+        );
+        assert_eq!(
+            send_all(&mut f.driver, &mut other, 900..1_300),
+            [300, 100, 0]
+        );
+        // The first remedy.
+        let shorten = f.topic.begin_set_id_time(Duration::from_secs(1));
+        f.driver.run_until(shorten).unwrap();
+        f.driver.run_for(Duration::from_secs(1));
+        assert_eq!(
+            send_all(&mut f.driver, &mut f.producer, 0..100),
+            [100, 0, 0]
+        );
+    });
+    let remedies = ["set_id_time", "set_id_window", "memory"];
+    assert_logged(&lines, &[&[&["id_memory_full"], &remedies[..]].concat()]);
+    let error = ReceiptError::IdMemoryFull.to_string();
+    assert!(remedies.iter().all(|it| error.contains(it)), "{error}");
 }
 
 #[test]

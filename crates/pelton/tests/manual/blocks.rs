@@ -172,6 +172,7 @@ stage.close()?;
 
 ("docs/embedding/RECIPES.md", 1) => {
 let jobs = engine.topic("jobs").open()?;
+jobs.set_id_time(Duration::from_hours(24))?;
 jobs.create_subscription("workers", InitialPosition::Earliest)?;
 let sender = jobs.sender().open()?;
 }

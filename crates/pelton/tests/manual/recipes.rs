@@ -118,9 +118,9 @@ fn backlog(topic: &Topic) -> Outcome<u64> {
 #[rustfmt::skip]
 fn job_queue(engine: &Engine) -> Outcome {
     let jobs = engine.topic("jobs").open()?;
+    jobs.set_id_time(Duration::from_hours(24))?;
     jobs.create_subscription("workers", InitialPosition::Earliest)?;
     let sender = jobs.sender().open()?;
-    jobs.set_id_window(Duration::from_hours(24), 100_000)?;
     let (payload, id) = (b"mail ann", b"mail-1");
     for is_resend in [false, true] {
         let receipt = sender.send(Message::new(payload).id(id))?;

@@ -54,7 +54,7 @@ impl Tail {
         };
         let is_appended = mark.is_some() && self.fill(RECORD);
         if let Some(mark) = mark.filter(|_| !is_appended || fault == Fault::ReleasedEarly) {
-            self.marks.release(mark);
+            self.marks.release(ID, mark);
         }
         is_appended
     }
@@ -73,8 +73,11 @@ impl Tail {
 }
 
 fn run(fault: Fault) {
+    // A bucket has one slot here, so the second mark passes the first.
+    let mut marks = IdMarks::allocate(30, [1, 1]);
+    marks.clear(usize::MAX);
     let tail = Arc::new(Tail {
-        marks: IdMarks::new(1, [1, 1]),
+        marks,
         cells: Default::default(),
     });
     let senders = [(); 2].map(|()| {

@@ -117,7 +117,7 @@ pub struct Credit {
     /// Whether the topic deduplicates, so that an entry with [`Ids`] needs [credit of its
     /// own](Ids::credit).
     pub deduplicates: bool,
-    /// The number of ids that the topic remembers, or 0 if entries may not have any. Each needs a
+    /// The most ids that the topic remembers, or 0 if entries may not have any. Each needs a
     /// [mark](pelton_rings::IdMarks).
     pub id_window: u32,
 }

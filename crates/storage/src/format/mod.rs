@@ -8,7 +8,7 @@
 //! block with a new section for an incomplete write, so the format of the directory or of the cluster
 //! keeps them out.
 //!
-//! Format 6 adds section 19 with its [runs](run), the footer groups of such sections, section 20, and packs that are
+//! Format 6 adds section 19 with its [runs](run), the footer groups of such sections, the sections 20 and 21, and packs that are
 //! made [in place](pack). It keeps earlier releases out in the same way.
 //!
 //! A segment file is a sequence of 4 KiB pages; all numbers are little endian.
@@ -83,6 +83,8 @@
 //! 18 ids          u64 topic, n x (u128 hash of the id, u64 ledger, u64 entry, u64 publish time)
 //! 19 runs         like 1, but an entry may be a follower (`run.rs`)
 //! 20 logged       u64 topic, u64 ledger, u64 entry: the log has had the entries up to here (`spool.rs`)
+//! 21 packed ids   u64 topic, u64 ledger, u64 entry, u64 publish time, n x (the first 12 bytes of the hash of
+//!                 the id, u16 its entry - that entry, u16 its publish time - that time, below 2^15)
 //! ```
 //!
 //! Trailer (last page of a sealed segment, 64 bytes used):
@@ -148,6 +150,7 @@ pub(crate) mod section {
     pub(crate) const IDS: u32 = 18;
     pub(crate) const RUNS: u32 = 19;
     pub(crate) const LOGGED: u32 = 20;
+    pub(crate) const PACKED_IDS: u32 = 21;
 }
 
 /// Returns the number of pages needed for `bytes`.

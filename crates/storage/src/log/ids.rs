@@ -5,8 +5,8 @@ use crate::event::{Appended, Refused};
 use crate::format::ids::SentId;
 use crate::log::Log;
 use crate::position::Position;
-use crate::topic::id_marks::MarksFit;
-use crate::topic::ids::{ClockStep, SentIds};
+use crate::topic::ids::SentIds;
+use crate::topic::ids::list::IdList;
 
 impl Log {
     /// Like [`Log::append`], and remembers the entry's id as durably as the entry. A durable topic
@@ -67,43 +67,21 @@ impl Log {
         Some((sent.position, sent.publish_ms))
     }
 
-    /// Returns the number of ids that a topic remembers.
+    /// Returns the ids of a topic that has had any.
     #[must_use]
     #[inline]
-    pub fn id_count(&self, slot: TopicSlot) -> u64 {
-        self.topics.ids(slot).map_or(0, SentIds::len)
+    pub fn ids(&self, slot: TopicSlot) -> Option<&SentIds> {
+        self.topics.ids(slot)
     }
 
-    /// Returns how the table of marks suits a topic's ids.
-    #[must_use]
-    pub fn id_marks_fit(&self, slot: TopicSlot) -> MarksFit {
-        self.topics
-            .ids(slot)
-            .map(SentIds::marks_fit)
-            .unwrap_or_default()
+    /// Like [`Log::ids`], to forget some.
+    #[inline]
+    pub fn ids_mut(&mut self, slot: TopicSlot) -> Option<&mut SentIds> {
+        self.topics.get_mut(slot)?.ids_mut()
     }
 
-    /// Forgets the oldest ids until at most `count_max` are left. A restart may bring them back.
-    /// Returns the number that is left and the publish time of the oldest, unless there is none.
-    #[inline(always)]
-    pub fn truncate_ids(&mut self, slot: TopicSlot, count_max: u64) -> Option<(u64, u64)> {
-        self.topics.ids(slot)?;
-        let ids = self.topics.ids_mut(slot);
-        ids.truncate(count_max);
-        Some((ids.len(), ids.oldest()?.publish_ms))
-    }
-
-    /// Keeps the ages of a topic's ids as they were before a step of the wall clock.
-    pub fn step_ids(&mut self, slot: TopicSlot, step: ClockStep) {
-        if self.topics.ids(slot).is_some() {
-            self.topics.ids_mut(slot).follow(step);
-        }
-    }
-
-    /// Adds ids of another log, oldest first. The next checkpoint stores them.
-    pub(crate) fn restore_ids(&mut self, slot: TopicSlot, ids: impl IntoIterator<Item = SentId>) {
-        for sent in ids {
-            self.topics.ids_mut(slot).restore(sent);
-        }
+    /// Adds ids of another log. The next checkpoint stores them.
+    pub(crate) fn restore_ids(&mut self, slot: TopicSlot, ids: &IdList) {
+        self.topics.restore_ids(slot, ids);
     }
 }

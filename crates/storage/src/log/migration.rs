@@ -9,13 +9,13 @@ use pelton_ordered::CompactSort;
 use crate::cache::buffer::EntryBuf;
 use crate::entry::{Durability, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Refused};
-use crate::format::ids::SentId;
 use crate::log::Log;
 use crate::op::DiskError;
 use crate::segment::packs::PackFile;
 use crate::store::Store;
 use crate::topic::TopicState;
 use crate::topic::cursor::{AckDelta, CursorState};
+use crate::topic::ids::list::IdList;
 use crate::topic::index::extent::Extent;
 use crate::topic::index::{Index, Totals};
 use crate::topic::ledgers::LedgerList;
@@ -69,7 +69,7 @@ pub struct CopyState {
     cursors: Vec<CursorState>,
     /// The highest sequence of each producer.
     sequences: Vec<(u64, u64)>,
-    ids: Vec<SentId>,
+    ids: IdList,
     /// The source's publish totals, so that copied entries are not counted twice.
     totals: Totals,
     /// The first packed entry that is still live, or the end of them.
@@ -181,7 +181,7 @@ impl Log {
             extents: extents.map(|(_, extent)| extent.clone()).collect(),
             cursors: subs.filter_map(|sub| self.cursor(slot, sub)).collect(),
             sequences: topic.sequences().all().collect(),
-            ids: topic.ids().into_iter().flat_map(|it| it.iter()).collect(),
+            ids: topic.ids().map(|it| it.list().clone()).unwrap_or_default(),
             totals: topic.totals(),
         }
     }
@@ -264,7 +264,7 @@ impl Log {
                 self.ack_record(slot, sub, AckDelta::Attempts(*at, attempts));
             }
         }
-        self.restore_ids(slot, state.ids.iter().copied());
+        self.restore_ids(slot, &state.ids);
         let Some(writer) = self.store.as_deref_mut().map(Store::writer_mut) else {
             return Ticket(0);
         };
@@ -272,7 +272,11 @@ impl Log {
         if let Some(last) = self.topics.trimmed(slot) {
             writer.record_trimmed(self.topics.key(slot), last);
         }
-        writer.record_ids(self.topics.key(slot), &state.ids);
+        writer.record_ids(
+            self.topics.key(slot),
+            &state.ids,
+            self.topics.may_pack_ids(),
+        );
         let ticket = writer.record_sequences(self.topics.key(slot), &state.sequences);
         writer.commit_soon();
         ticket

@@ -44,7 +44,12 @@ pub(crate) fn rebuild(
     infos: &[SegmentInfo],
     read: &mut ReadAt<'_>,
 ) -> Result<Rebuilt, RecoverError> {
-    let (files, end, plan) = ScannedFiles::open(infos, read, options.accept_loss)?;
+    let (mut files, end, plan) = ScannedFiles::open(infos, read, options.accept_loss)?;
+    // The records come first, because they tell which entries need no index.
+    let mut topics = RecoveredTopics::new();
+    for file in files.list[..end.files].iter_mut().skip(plan.records_from) {
+        replay(&mut file.scan, plan.floor_seq, &mut topics);
+    }
     let (chained, others) = files.list.split_at(end.files);
     let last = chained.last().and_then(|file| file.scan.last);
     // A pack is only written after a block. Without the log, all of them would count as unused.
@@ -68,7 +73,7 @@ pub(crate) fn rebuild(
     let mut state = Rebuilder {
         segments: Segments::default(),
         chain: Chain::new(log_id, epoch, last, options.format_gate.clone()),
-        topics: RecoveredTopics::new(),
+        topics,
         indexes: OrderedMap::new(),
         next_ledger,
         repairs: Vec::new(),
@@ -82,10 +87,6 @@ pub(crate) fn rebuild(
         },
     };
 
-    // The records come first, because they tell which entries need no index.
-    for file in chained.iter().skip(plan.records_from) {
-        replay(&file.scan, plan.floor_seq, &mut state.topics);
-    }
     let packs = state.add_packs(infos, &plan.packs, read)?;
     let successor = chained
         .last()

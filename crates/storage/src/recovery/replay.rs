@@ -4,7 +4,7 @@ use crate::entry::{SubKey, TopicKey};
 use crate::format::ack_set::decode_fragment;
 use crate::format::attempts::Attempts;
 use crate::format::description::DescriptionPart;
-use crate::format::ids::SentId;
+use crate::format::ids::{IdBase, PackedId, SentId};
 use crate::format::{Reader, section};
 use crate::position::Position;
 use crate::recovery::scan::{Record, SegmentScan};
@@ -13,8 +13,9 @@ use crate::topic::recovered::RecoveredTopics;
 
 /// Replays the sequences of a segment, and its other records from block `floor_seq` on.
 ///
-/// A record that forgets a producer applies to the entries of earlier blocks only.
-pub(super) fn replay(scan: &SegmentScan, floor_seq: u64, topics: &mut RecoveredTopics) {
+/// A record that forgets a producer applies to the entries of earlier blocks only. Each record is freed on the way,
+/// because there can be those of millions of ids.
+pub(super) fn replay(scan: &mut SegmentScan, floor_seq: u64, topics: &mut RecoveredTopics) {
     let mut numbered = scan.numbered.iter().peekable();
     let mut restore_before = |seq, topics: &mut RecoveredTopics| {
         while let Some(&(_, topic, producer, sequence)) = numbered.next_if(|it| it.0 < seq) {
@@ -22,11 +23,11 @@ pub(super) fn replay(scan: &SegmentScan, floor_seq: u64, topics: &mut RecoveredT
             topic.restore_sequence(producer, sequence);
         }
     };
-    for record in &scan.records {
+    for record in std::mem::take(&mut scan.records) {
         restore_before(record.seq, topics);
         if record.seq >= floor_seq || record.kind == section::SEQUENCES {
             // The scan has already validated the lengths.
-            let _ = apply(record, topics);
+            let _ = apply(&record, topics);
         }
     }
     restore_before(u64::MAX, topics);
@@ -92,6 +93,13 @@ pub(crate) fn apply(record: &Record, topics: &mut RecoveredTopics) -> Option<()>
             let topic = topics.entry(TopicKey(r.u64()?)).or_default();
             while !r.rest.is_empty() {
                 topic.restore_id(SentId::decode(&mut r)?);
+            }
+        }
+        section::PACKED_IDS => {
+            let topic = topics.entry(TopicKey(r.u64()?)).or_default();
+            let base = IdBase::decode(&mut r)?;
+            while !r.rest.is_empty() {
+                topic.restore_id(base.unpack(PackedId::decode(&mut r)?));
             }
         }
         section::TRIMMED => {

@@ -8,7 +8,7 @@ use crate::format::ack_set::decode_fragment;
 use crate::format::attempts::Attempts;
 use crate::format::description::DescriptionPart;
 use crate::format::footer::{FooterBuilder, GroupHead, Summary, decode_summary};
-use crate::format::ids::SentId;
+use crate::format::ids::{PackedId, SentId};
 use crate::format::pack::PackRef;
 use crate::format::places::GroupEntry;
 use crate::format::run::Shape;
@@ -520,6 +520,7 @@ fn check_record(kind: u32, payload: &[u8]) -> Option<()> {
         section::PACKS => words(PackRef::PAYLOAD_BYTES / 8),
         section::ATTEMPTS => (payload.len() == Attempts::PAYLOAD_BYTES).then_some(()),
         section::IDS => (payload.len() % SentId::BYTES == 8).then_some(()),
+        section::PACKED_IDS => words(PackedId::BYTES / 8).filter(|()| payload.len() > 32),
         section::TRIMMED | section::LOGGED => (payload.len() == 24).then_some(()),
         section::DESCRIPTION => DescriptionPart::decode(payload).map(drop),
         section::PARTIAL => decode_fragment(payload).map(|_| ()),

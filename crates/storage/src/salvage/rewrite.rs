@@ -2,16 +2,20 @@
 
 use std::ops::Range;
 
+use pelton_ordered::OrderedMap;
+
 use crate::collect::Readers;
 use crate::collect::sweep::AckedExtent;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::Refused;
+use crate::format::ids::SentId;
 use crate::log::Log;
 use crate::op::{DiskError, Execute};
 use crate::options::Options;
 use crate::position::Position;
 use crate::salvage::{KeptTopic, unreadable};
 use crate::topic::cursor::AckDelta;
+use crate::topic::ids::list::IdList;
 use crate::topic::recovered::RecoveredTopic;
 
 /// The log's time advances by this much in a turn.
@@ -124,9 +128,14 @@ impl<'a, 'b> Rewriter<'a, 'b> {
                 || self.log.ordinal(slot, at).is_some()
                 || (!cursors.is_empty() && cursors.values().all(|it| it.is_acked(at)))
         };
-        let ids = state.latest_ids().into_iter();
-        let kept = Vec::from_iter(ids.filter(|it| is_kept(it.position)));
-        self.log.restore_ids(slot, kept);
+        // If its latest send is lost, an earlier one of the same id has expired, and must not hide the resend either.
+        let ids = || state.ids_from(Position::default());
+        let lost = OrderedMap::from_iter(
+            (ids().filter(|it| !is_kept(it.position))).map(|it| (it.id.0[0], it.position)),
+        );
+        let is_latest_kept = |it: &SentId| lost.get(&it.id.0[0]).is_none_or(|&at| at < it.position);
+        let kept = IdList::from_iter(ids().filter(is_latest_kept));
+        self.log.restore_ids(slot, &kept);
     }
 
     /// Closes the log, and returns the sequence number of its last block.

@@ -116,6 +116,11 @@ impl Allocator {
         self.retry_ns.is_some()
     }
 
+    /// Returns whether only freeing segments can provide more spares.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.is_full() || self.is_at_margin
+    }
+
     /// Returns whether freeing segments is urgent.
     pub(crate) fn is_low(&self, segments: &Segments) -> bool {
         self.is_full() || segments.count_spares() < self.spares_min
@@ -170,7 +175,10 @@ impl Allocator {
 
     /// Recycles the segments whose `freed` record is synced, or unlinks them if spares abound. Packs,
     /// and segments that have become one, are always unlinked.
-    pub(crate) fn reclaim(&mut self, synced_seq: u64, io: &mut Io) {
+    ///
+    /// The segments between two checkpoints are freed together. Those of `spacing_bytes` are kept as further spares,
+    /// because new ones would have to be zeroed.
+    pub(crate) fn reclaim(&mut self, synced_seq: u64, spacing_bytes: u64, io: &mut Io) {
         while let Some(segment) = io.segments.packs_mut().reclaim_next(synced_seq) {
             io.ops.push(DiskOpKind::Unlink { segment });
         }
@@ -178,7 +186,12 @@ impl Allocator {
             let (segment, bytes) = (io.segments.id(from), io.segments.bytes(from));
             let is_usable = (self.size.current()..=self.size.max()).contains(&bytes)
                 && !io.segments.is_shared(from);
-            if is_usable && io.segments.count_spares() < self.spares_max {
+            let further = if self.lacks_space() {
+                0
+            } else {
+                spacing_bytes / bytes
+            };
+            if is_usable && io.segments.count_spares() < self.spares_max + further as usize {
                 let (to, header) = self.prepare(bytes, &mut io.segments);
                 let op = io.ops.push(DiskOpKind::Recycle {
                     from: segment,

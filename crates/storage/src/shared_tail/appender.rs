@@ -97,8 +97,8 @@ impl Appender {
                         Err(seal) => {
                             // The shard may store the same id while the tail is closed, so the next attempt
                             // needs a new mark.
-                            if let Some(marks) = entry.id.and(place.marks.as_ref()) {
-                                marks.release(mark);
+                            if let Some((id, marks)) = entry.id.zip(place.marks.as_ref()) {
+                                marks.release(id.0, mark);
                             }
                             Some(seal)
                         }

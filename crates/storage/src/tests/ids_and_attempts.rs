@@ -12,7 +12,7 @@ use crate::{
 const TOPIC: TopicKey = TopicKey(1);
 const SUB: SubKey = SubKey(1);
 
-/// A block holds about 100 ids or 60 attempts, so a checkpoint spans several. Packs replace old segments,
+/// A block holds about 250 ids or 60 attempts, so a checkpoint spans several. Packs replace old segments,
 /// which leaves the checkpoints as the only copy.
 fn options() -> Options {
     Options {
@@ -231,8 +231,51 @@ impl Queue {
                 );
             }
         }
-        assert_eq!(world.log.id_count(slot), ids);
+        assert_eq!(world.log.ids(slot).map_or(0, crate::SentIds::count), ids);
     }
+}
+
+/// The many ids take several segments.
+#[test]
+fn many_ids_add_at_most_a_half_to_what_is_written() {
+    const SENT: usize = 60_000;
+    let [few, many] = [50, 8_000].map(|count| {
+        let mut world = World::new(small());
+        let slot = world.topic(TOPIC.0);
+        let entry = NewEntry {
+            body: &[7; 16],
+            messages: 1,
+            ..NewEntry::default()
+        };
+        for number in 0..SENT {
+            while (world
+                .log
+                .append_with_id(slot, &entry, id(number), world.now_ns))
+            .is_err()
+            {
+                world.run_until_idle();
+            }
+            if number % 400 == 399 {
+                world.log.ids_mut(slot).unwrap().truncate(count);
+                world.run_until_idle();
+                world.log.trim(slot, number as u64 + 1);
+            }
+        }
+        let (mut reopened, _) = World::open(world.disk.snapshot(), small()).unwrap();
+        let slot = reopened.topic(TOPIC.0);
+        let mut kept = SENT - count as usize..SENT;
+        assert!(kept.all(|it| reopened.log.find_id(slot, id(it)).is_some()));
+        world.log.stats()
+    });
+    assert!(many.checkpoints > 4, "{many:?}");
+    assert!(
+        2 * many.bytes_written < 3 * few.bytes_written,
+        "{few:?} {many:?}"
+    );
+    assert!(
+        many.segments_created < 2 * few.segments_created + 20,
+        "{few:?} {many:?}"
+    );
 }
 
 #[test]

@@ -5,7 +5,6 @@ pub(crate) mod bitmap;
 mod buffers;
 pub(crate) mod cursor;
 pub(crate) mod dedup;
-pub(crate) mod id_marks;
 pub(crate) mod ids;
 pub(crate) mod index;
 mod invariants;

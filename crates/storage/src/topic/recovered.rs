@@ -1,7 +1,5 @@
 //! Topics that recovery found and the broker has not opened yet.
 
-use std::cmp::Reverse;
-
 use pelton_ordered::OrderedMap;
 
 use crate::entry::{SubKey, TopicKey};
@@ -12,7 +10,8 @@ use crate::segment::table::Segments;
 use crate::topic::TopicState;
 use crate::topic::cursor::{Cursor, CursorState, Cursors, RecoveredCursor};
 use crate::topic::dedup::Sequences;
-use crate::topic::ids::IdSeed;
+use crate::topic::ids::IdSetup;
+use crate::topic::ids::recovered::RecoveredIds;
 use crate::topic::index::Index;
 use crate::topic::ledgers::LedgerList;
 
@@ -27,8 +26,7 @@ pub(crate) struct RecoveredTopic {
     index: Index,
     cursors: OrderedMap<SubKey, RecoveredCursor>,
     sequences: Sequences,
-    /// Checkpoints repeat ids, and their parts lie between the records of newer ones.
-    ids: OrderedMap<Position, SentId>,
+    ids: RecoveredIds,
     trimmed: Option<Position>,
     /// See [`Topics::logged`](crate::topic::table::Topics::logged).
     logged: Option<Position>,
@@ -101,20 +99,11 @@ impl RecoveredTopic {
 
     /// Returns the ids from a position on, oldest first.
     pub(crate) fn ids_from(&self, from: Position) -> impl Iterator<Item = SentId> {
-        self.ids.range(from..).map(|(_, &it)| it)
-    }
-
-    /// Returns the ids, oldest first. One that was forgotten and sent again has only its later entry.
-    pub(crate) fn latest_ids(&self) -> Vec<SentId> {
-        let mut ids = Vec::from_iter(self.ids.values().copied());
-        ids.sort_unstable_by_key(|it| (it.id, Reverse(it.position)));
-        ids.dedup_by_key(|it| it.id);
-        ids.sort_unstable_by_key(|it| it.position);
-        ids
+        self.ids.iter_from(from)
     }
 
     pub(crate) fn restore_id(&mut self, sent: SentId) {
-        self.ids.insert(sent.position, sent);
+        self.ids.push(sent);
     }
 
     /// Returns the number of messages in an entry, if it exists.
@@ -140,19 +129,16 @@ impl RecoveredTopic {
         self.index.release(self.index.end(), segments);
     }
 
-    pub(super) fn open(self, seed: IdSeed) -> Option<TopicState> {
+    pub(super) fn open(self, setup: &IdSetup) -> Option<TopicState> {
         if !self.has_state() {
             return None;
         }
-        let ids = self.latest_ids();
         let mut state = TopicState {
             sequences: self.sequences,
             ..TopicState::stored(self.first, self.ledgers, self.index)
         };
         state.restore_cursors(&self.cursors);
-        for sent in ids {
-            state.ids_mut(seed).restore(sent);
-        }
+        state.restore_ids(self.ids.drain(), setup);
         Some(state)
     }
 }

@@ -16,7 +16,8 @@ use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::shared_tail::SharedTail;
 use crate::topic::cursor::CursorState;
-use crate::topic::ids::{IdSeed, SentIds};
+use crate::topic::ids::list::IdList;
+use crate::topic::ids::{IdSetup, SentIds};
 use crate::topic::index::{Index, Location, Totals};
 use crate::topic::reads::Place;
 use crate::topic::recovered::RecoveredTopics;
@@ -81,7 +82,7 @@ pub(crate) struct Topics {
     /// The memory topic that was last trimmed to nothing. It keeps its open buffer, since it will
     /// probably be the next to need one.
     emptied: Option<TopicSlot>,
-    id_seed: IdSeed,
+    id_setup: IdSetup,
     /// The topics that may have frames in spools, each with a lower bound of [`Topics::logged`].
     spooled: OrderedMap<TopicKey, Option<Position>>,
     /// The topics whose watermarks have advanced, or whose tails have got a block, since their waiters were woken.
@@ -116,7 +117,7 @@ impl Topics {
             epoch,
             memory_entry_bytes_max: options.memory_entry_bytes_max(),
             emptied: None,
-            id_seed: IdSeed::new(options.log_id),
+            id_setup: IdSetup::new(options),
             spooled: OrderedMap::new(),
             advanced: Vec::new(),
         }
@@ -124,8 +125,24 @@ impl Topics {
 
     #[inline(always)]
     pub(crate) fn ids_mut(&mut self, slot: TopicSlot) -> &mut SentIds {
-        let seed = self.id_seed;
-        self.get_or_default(slot).ids_mut(seed)
+        (self.rows[slot.0 as usize].state_or_default()).ids_or_new(&self.id_setup)
+    }
+
+    /// Adds ids of another log.
+    pub(crate) fn restore_ids(&mut self, slot: TopicSlot, ids: &IdList) {
+        let state = self.rows[slot.0 as usize].state_or_default();
+        state.restore_ids(ids.iter_from(Position::default()), &self.id_setup);
+    }
+
+    /// See [`IdSetup::may_pack`].
+    pub(crate) fn may_pack_ids(&self) -> bool {
+        self.id_setup.may_pack()
+    }
+
+    /// Returns the number of ids that a checkpoint has to store.
+    pub(crate) fn stored_ids(&self) -> u64 {
+        let stored = self.rows.iter().filter(|it| it.durability.is_stored());
+        (stored.filter_map(|it| Some(it.state.as_ref()?.ids()?.count()))).sum()
     }
 
     pub(crate) fn index(&self, slot: TopicSlot) -> Option<&Index> {
@@ -150,7 +167,7 @@ impl Topics {
             && let Some(recovered) = self.unopened.remove(&key)
         {
             topic.description = recovered.description().cloned().map(Box::new);
-            topic.state = recovered.open(self.id_seed).map(Box::new);
+            topic.state = recovered.open(&self.id_setup).map(Box::new);
         }
         self.in_memory += u32::from(!durability.is_stored());
         let Some(slot) = self.vacant.pop() else {
@@ -385,8 +402,8 @@ impl Topics {
         now_ns: u64,
     ) -> bool {
         let is_stored = self.durability(slot).is_stored();
-        let seed = self.id_seed;
-        let (state, cache) = self.with_cache(slot);
+        let state = self.rows[slot.0 as usize].state_or_default();
+        let (cache, setup) = (&mut self.cache, &self.id_setup);
         let owner = state.owner();
         // After a crash, a mapped entry must not follow one that was lost.
         let is_mapped = is_stored && !tail.has_watermark();
@@ -398,14 +415,14 @@ impl Topics {
         let id_window = opening.credit.id_window;
         if id_window != 0 {
             assert!(!is_mapped, "the tail file has no place for ids");
-            tail.set_id_marks(state.ids_mut(seed).share_marks(id_window));
+            tail.set_id_marks(Some(state.ids_or_new(setup).share_marks(id_window)));
         }
         // Senders can append and write from the next call on.
         state.watermarked().inspect(|it| it.set_open(true));
         let is_open = (state.buffers).open_tail(tail, (opening, slot, owner), end, now_ns, cache);
         if id_window != 0 && !is_open {
             tail.set_id_marks(None);
-            state.ids_mut(seed).unshare_marks();
+            state.ids_or_new(setup).unshare_marks();
         }
         if !is_open {
             state.watermarked().inspect(|it| it.set_open(false));

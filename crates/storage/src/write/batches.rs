@@ -15,13 +15,14 @@ use crate::format::ids::SentId;
 use crate::position::Position;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
+use crate::topic::ids::list::IdList;
 use crate::topic::table::Topics;
 use crate::write::batch::{Batch, GROUP_OVERHEAD_BYTES};
 
 /// Producers per `sequences` section.
 const SEQUENCES_MAX: usize = 1_000;
-/// Ids per `ids` section, which then fits the smallest block.
-const IDS_MAX: usize = 64;
+/// The size of a section with the ids of a copy, which fits the smallest block.
+const IDS_BYTES_MAX: usize = 2_560;
 
 /// The open batch and the closed ones that wait to be encoded.
 ///
@@ -293,10 +294,11 @@ impl Batches {
     }
 
     /// Records the ids of a topic that is being copied.
-    pub(super) fn push_ids(&mut self, topic: TopicKey, all: &[SentId]) {
-        for chunk in all.chunks(IDS_MAX) {
-            let batch = self.reserve(SentId::HEAD_BYTES + SentId::BYTES * chunk.len());
-            SentId::push_section(batch.begin_record(), topic, chunk);
+    pub(super) fn push_ids(&mut self, topic: TopicKey, all: &IdList, may_pack: bool) {
+        let mut ids = all.iter_from(crate::Position::default()).peekable();
+        while ids.peek().is_some() {
+            let out = self.reserve(IDS_BYTES_MAX).begin_record();
+            SentId::push_next(out, topic, &mut ids, (IDS_BYTES_MAX, may_pack));
         }
     }
 

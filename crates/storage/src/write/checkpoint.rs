@@ -1,12 +1,16 @@
 //! Decides when to checkpoint the cursors, so that older cursor records can be discarded.
 //!
 //! A checkpoint starts when the log rolls to a new segment. It is spread over the following blocks,
-//! one part per block, to keep turns short.
+//! one part per block, to keep turns short. With many ids, several rolls pass between two checkpoints.
 
 use crate::format::builder::CursorKey;
+use crate::format::ids::PackedId;
 use crate::segment::table::Segments;
 use crate::topic::table::Topics;
 use crate::write::snapshot::{Part, Snapshot};
+
+/// The least that is written between two checkpoints, as a multiple of the ids in one.
+const ID_SPACING: u64 = 3;
 
 /// The state of checkpointing.
 ///
@@ -29,6 +33,8 @@ pub(crate) struct Checkpoint {
     /// Size of the latest checkpoint.
     bytes: u64,
     log_bytes_since_start: u64,
+    /// What the ids would have taken of a checkpoint at the last roll.
+    id_bytes: u64,
 }
 
 impl Checkpoint {
@@ -36,6 +42,8 @@ impl Checkpoint {
         Checkpoint {
             number: last_number,
             floor_seq,
+            // The real number is not known, and a log that is often restarted needs checkpoints too.
+            log_bytes_since_start: u64::MAX / 2,
             ..Checkpoint::default()
         }
     }
@@ -62,11 +70,27 @@ impl Checkpoint {
         self.snapshot = Some(Snapshot::new(self.number));
     }
 
-    /// Starts or schedules a checkpoint, unless checkpoints would take more than half of the log.
+    pub(super) fn set_ids(&mut self, count: u64) {
+        self.id_bytes = count * PackedId::BYTES as u64;
+    }
+
+    /// Returns whether so much has been written since the latest checkpoint that the ids in another add at most
+    /// a third to it.
+    pub(super) fn are_ids_due(&self) -> bool {
+        self.log_bytes_since_start.saturating_sub(self.bytes) >= ID_SPACING * self.id_bytes
+    }
+
+    /// Returns a bound on the part of the log from one checkpoint to the next that is due to ids, with their padding.
+    pub(super) fn spacing_bytes(&self) -> u64 {
+        (ID_SPACING + 2) * self.id_bytes
+    }
+
+    /// Starts or schedules a checkpoint, unless checkpoints would take more than half of the log, or their ids more
+    /// than a quarter.
     pub(super) fn on_roll(&mut self) {
         if self.is_active() || self.unsynced.is_some() {
             self.roll_pending = true;
-        } else if self.log_bytes_since_start >= 2 * self.bytes {
+        } else if self.log_bytes_since_start >= 2 * self.bytes && self.are_ids_due() {
             self.start();
             self.is_awaited = false;
         }

@@ -30,7 +30,6 @@ use crate::entry::{AtomicAck, AtomicEntry, Durability, NewEntry, Ticket, TopicKe
 use crate::event::{Appended, Events};
 use crate::format::builder::CursorKey;
 use crate::format::description::{self, Description};
-use crate::format::ids::SentId;
 use crate::format::pack::PackRef;
 use crate::format::{SECTION_HEADER_BYTES, pages};
 use crate::op::{DiskDone, DiskError};
@@ -43,6 +42,7 @@ use crate::segment::size::block_bytes_max;
 use crate::segment::table::Segments;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
+use crate::topic::ids::list::IdList;
 use crate::topic::table::Topics;
 use crate::write::batch::Batch;
 pub(crate) use crate::write::batch::GROUP_OVERHEAD_BYTES;
@@ -390,8 +390,8 @@ impl Writer {
         self.batches.push_trimmed(topic, last);
     }
 
-    pub(crate) fn record_ids(&mut self, topic: TopicKey, all: &[SentId]) {
-        self.batches.push_ids(topic, all);
+    pub(crate) fn record_ids(&mut self, topic: TopicKey, all: &IdList, may_pack: bool) {
+        self.batches.push_ids(topic, all, may_pack);
     }
 
     pub(crate) fn append_all<'a>(
@@ -432,12 +432,17 @@ impl Writer {
         }
     }
 
+    /// Lets the allocator have the files whose `freed` records are synced.
+    pub(crate) fn reclaim(&self, allocator: &mut Allocator, io: &mut Io) {
+        allocator.reclaim(self.synced_seq(), self.checkpoint.spacing_bytes(), io);
+    }
+
     /// Records consumed segments and packs as freed. The allocator reclaims them once the record is synced.
     pub(crate) fn free_consumed(&mut self, allocator: &mut Allocator, io: &mut Io) {
         if !io.segments.needs_scan() || self.schedule.lifecycle == Lifecycle::Closed {
             return;
         }
-        allocator.reclaim(self.synced_seq(), io);
+        self.reclaim(allocator, io);
         while let Some(slot) = io.segments.free_next(self.checkpoint.floor_seq()) {
             self.batches
                 .reserve(SECTION_HEADER_BYTES + 8)
@@ -447,7 +452,10 @@ impl Writer {
             if !self.batches.open().freed().is_empty() {
                 self.batches.expedite();
             }
-            if let Some(seq) = io.segments.last_consumed_seq() {
+            // Spares are also low for a moment after each roll, and the ids must not be written that often.
+            if let Some(seq) = io.segments.last_consumed_seq()
+                && (allocator.lacks_space() || self.checkpoint.are_ids_due())
+            {
                 self.checkpoint.start_after(seq);
             }
         }
@@ -646,6 +654,7 @@ impl Writer {
             if matches!(block.content, Content::Footer)
                 && self.schedule.lifecycle != Lifecycle::Closed
             {
+                self.checkpoint.set_ids(topics.stored_ids());
                 self.checkpoint.on_roll();
             }
             self.syncs
@@ -899,6 +908,8 @@ impl Writer {
             }
             _ => PART_BYTES_BESIDE_ENTRIES,
         };
+        // Millions of ids would otherwise take gigabytes of large blocks, all of which recovery has to read.
+        let part_bytes = part_bytes.max(bytes / 4);
         size.pages = ((bytes + part_bytes) / PAGE_BYTES)
             .min(pages(self.batches.bytes_max()))
             .min(writable.unwrap_or(usize::MAX))

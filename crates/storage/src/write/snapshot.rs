@@ -97,15 +97,15 @@ impl Part {
     fn put_ids(
         &mut self,
         topic: TopicKey,
-        ids: impl Iterator<Item = SentId>,
+        (ids, may_pack): (impl Iterator<Item = SentId>, bool),
         from: &mut Position,
     ) -> Result<(), Suspended> {
         let mut stored = ids.peekable();
         while let Some(next) = stored.peek() {
             *from = next.position;
-            let count = self.room().saturating_sub(SentId::HEAD_BYTES) / SentId::BYTES;
-            let out = self.section(SentId::HEAD_BYTES + SentId::BYTES)?;
-            SentId::push_section(out, topic, &Vec::from_iter(stored.by_ref().take(count)));
+            let room = self.room();
+            let out = self.section(SentId::LONE_BYTES)?;
+            SentId::push_next(out, topic, &mut stored, (room, may_pack));
         }
         Ok(())
     }
@@ -236,7 +236,9 @@ enum Phase {
     UnopenedIds(TopicKey, Position),
     OpenCursors(TopicSlot, Option<SubKey>),
     OpenTopics(TopicSlot),
-    OpenIds(TopicSlot, Position),
+    /// Also with the last position to write, once that is fixed. Later ids are in the blocks that follow the start
+    /// of the checkpoint, and a stream could add them faster than they are written here.
+    OpenIds(TopicSlot, Position, Option<Position>),
     OpenSequences(TopicSlot, u64),
 }
 
@@ -335,7 +337,8 @@ impl Snapshot {
                         if key != *from {
                             (*from, *position) = (key, Position::default());
                         }
-                        part.put_ids(key, topic.ids_from(*position), position)?;
+                        let ids = topic.ids_from(*position);
+                        part.put_ids(key, (ids, topics.may_pack_ids()), position)?;
                     }
                     Phase::OpenCursors(TopicSlot(0), None)
                 }
@@ -362,15 +365,20 @@ impl Snapshot {
                         let positions = (topics.trimmed(slot), topics.logged(slot));
                         part.put_topic(topic, positions, &mut self.description)?;
                     }
-                    Phase::OpenIds(TopicSlot(0), Position::default())
+                    Phase::OpenIds(TopicSlot(0), Position::default(), None)
                 }
-                Phase::OpenIds(from, position) => {
+                Phase::OpenIds(from, position, last) => {
                     for (slot, key, topic) in topics.iter_from(*from) {
                         if slot != *from {
-                            (*from, *position) = (slot, Position::default());
+                            (*from, *position, *last) = (slot, Position::default(), None);
                         }
                         if let Some(ids) = topic.ids() {
-                            part.put_ids(key, ids.stored_from(*position), position)?;
+                            let stored = ids.stored_through();
+                            // Another topic may have taken the slot meanwhile.
+                            let last = stored.min(*last.get_or_insert(stored));
+                            let ids = ids.list().iter_from(*position);
+                            let ids = ids.take_while(|it| it.position <= last);
+                            part.put_ids(key, (ids, topics.may_pack_ids()), position)?;
                         }
                     }
                     Phase::OpenSequences(TopicSlot(0), 0)

@@ -101,6 +101,7 @@ impl Topic {
     ) -> TopicStats {
         let (reads, entries_read) = cx.log.reads(self.info.slot);
         let delivered = self.delivered(subs);
+        let oldest_id_ms = cx.log.ids(self.info.slot).and_then(|it| it.oldest_ms());
         TopicStats {
             name: self.info.name.to_string(),
             reads,
@@ -114,6 +115,7 @@ impl Topic {
             bytes: cx.log.bytes_from(self.info.slot, 0),
             terminated: self.gate.terminated,
             backlog_bytes_max: u64::try_from(self.policy.backlog_quota.limit_size).ok(),
+            oldest_id_age_ms: oldest_id_ms.map(|it| cx.now.wall_ms.saturating_sub(it)),
             writes: self.write_stats.counts.clone(),
             fast_path: self.fast_path(subs, cx),
             subscriptions,

@@ -745,7 +745,7 @@ fn is_shareable(entry: &Publish<'_>, topic: &Topic, cx: &Ctx) -> bool {
         && entry.chunk.is_none()
         && entry.output.is_none()
         // The id of a durable topic must survive a crash with its entry, so it has to be in the block too.
-        && (entry.id.is_none() || !topic.is_stored() || topic.ids.credit(&topic.info, &topic.tail, cx) != 0)
+        && (entry.id.is_none() || !topic.is_stored() || topic.id_credit(cx) != 0)
 }
 
 #[inline(always)]

@@ -3,7 +3,7 @@
 //! Every check of a publish is either true for all entries within the credit, or keeps the tail
 //! closed. An entry beyond the credit goes through its producer's ring, and is checked there.
 
-use pelton_storage::{Credit, TailSize};
+use pelton_storage::{Credit, SentIds};
 
 use super::state::Needs;
 use crate::api::{Effect, Numbered, SendFallback};
@@ -35,7 +35,7 @@ impl Topic {
             unclaimed: _,
             // See `credit_sequences`.
             names: _,
-            // See `Ids::credit`.
+            // See `id_credit`.
             ids: _,
             // Reconciling updates these as publishes would.
             entries: _,
@@ -90,20 +90,14 @@ impl Topic {
             until_ms,
             takes_deadlines,
             deduplicates: restrictions.deduplicates,
-            id_window: self.ids.credit(&self.info, &self.tail, cx),
+            id_window: self.id_credit(cx),
         })
     }
 
     /// Opens an open tail anew if its credit no longer suits the entries that the topic gets, or the marks of its
-    /// ids need another table. It does so for a smaller table only if `may_shrink` is set and the tail has no
-    /// stream.
+    /// ids need another table.
     #[inline(never)]
-    pub(in crate::topic) fn update_credit(
-        &mut self,
-        may_shrink: bool,
-        subs: &mut Subscriptions,
-        cx: &mut Ctx,
-    ) {
+    pub(in crate::topic) fn update_credit(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let (slot, now_ns, mut needs) = (
             self.info.slot,
             cx.now.mono_ns,
@@ -113,15 +107,12 @@ impl Topic {
         let ends_deadlines =
             expiry.is_some_and(|it| it.activity.take_quiet(cx.log.end(slot), now_ns));
         let id_window = cx.log.tail_view(slot).map_or(0, |it| it.credit.id_window);
-        let marks = cx.log.id_marks_fit(slot);
-        let shrinks =
-            may_shrink && marks.is_oversized && cx.log.tail_size(slot, now_ns) != TailSize::Grown;
-        if ends_deadlines
-            || id_window != self.ids.credit(&self.info, &self.tail, cx)
-            || (id_window != 0 && (marks.is_crowded || shrinks))
-        {
+        let has_new_marks = cx.log.ids(slot).is_some_and(SentIds::awaits_closed_tail);
+        if ends_deadlines || has_new_marks || id_window != self.id_credit(cx) {
             needs.has_deadlines &= !ends_deadlines;
             self.open_tail(needs, subs, cx);
+            // The old table is freed by now.
+            self.apply_id_window(cx);
         }
     }
 

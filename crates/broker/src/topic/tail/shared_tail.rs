@@ -623,7 +623,7 @@ impl Topic {
         if !self.has_open_tail() {
             self.resume_tail(subs, cx);
         } else if self.expiry.is_some() || self.ids.is_used() {
-            self.update_credit(false, subs, cx);
+            self.update_credit(subs, cx);
         }
         let mut rounds = 1..=RENEWAL_ROUNDS_MAX;
         while self.has_open_tail() {

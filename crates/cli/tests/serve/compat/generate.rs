@@ -147,6 +147,14 @@ fn freeze_the_spools() {
     super::spooled_data::write(|data| archive_to(&output("spooled.tar.gz"), data));
 }
 
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_packed_ids() {
+    let data = super::unpack_from("90d97d1c", "ids");
+    super::id_data::check(data.path(), None);
+    archive_to(&output("ids.tar.gz"), data.path());
+}
+
 fn output(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
     fs::create_dir_all(&folder).unwrap();

@@ -6,6 +6,7 @@ mod compacted_data;
 mod format_5;
 mod format_6;
 mod generate;
+mod id_data;
 mod interface;
 mod keyed_data;
 mod library_data;

@@ -145,6 +145,9 @@ const SAMPLED: &[(&str, Evidence)] = &[
             .iter()
             .any(|&it| it > 0)
     }),
+    ("room for ids full", |it| {
+        it.counters.warnings(Warning::IdMemoryFull) > 0
+    }),
     ("read from disk", |it| it.has(Counter::EntriesRead)),
     ("recv_message", |it| {
         it.sub.by_message && it.stats.acked_messages > 0

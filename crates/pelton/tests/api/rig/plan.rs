@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
+use pelton::policy::IdWindow;
 use pelton::policy::{BacklogPolicy, DispatchRate};
 use pelton::{DeadLetter, Durability, Policy};
 use pelton_shard::broker::update;
@@ -19,9 +20,10 @@ const AMPLE_BYTES: usize = 128 << 20;
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) shards: usize,
-    /// The memory of each shard for backlogs, and within that for unacked entries and ids.
+    /// The memory of each shard for backlogs, and within that for unacked entries and for ids.
     pub(super) memory_bytes: usize,
     pub(super) tracking_bytes: usize,
+    pub(super) id_bytes: usize,
     pub(super) is_prepared: bool,
     pub(super) is_mapped: bool,
     /// The engine's limit in messages per second, or 0.
@@ -60,6 +62,7 @@ impl Default for Plan {
             shards: 2,
             memory_bytes: AMPLE_BYTES,
             tracking_bytes: AMPLE_BYTES / 2,
+            id_bytes: AMPLE_BYTES / 2,
             is_prepared: false,
             is_mapped: false,
             engine_rate: 0,
@@ -183,7 +186,7 @@ pub(super) struct TopicPlan {
     pub(super) limits: Vec<Limit>,
     /// `max_deliveries` and `max_redeliver_count`, if it has a dead-letter policy.
     pub(super) attempts: Option<(u32, u32)>,
-    pub(super) id_window: (Duration, u32),
+    pub(super) id_window: IdWindow,
     pub(super) delay_max_ms: u64,
     pub(super) is_compacted: bool,
     /// Whether it keeps acked entries, so that a seek finds all.
@@ -201,7 +204,7 @@ impl TopicPlan {
             producers: 1,
             limits: vec![Limit::None],
             attempts: None,
-            id_window: (Duration::from_secs(600), 10_000),
+            id_window: IdWindow::default(),
             delay_max_ms: 0,
             is_compacted: false,
             is_retained: false,
@@ -222,9 +225,7 @@ impl TopicPlan {
             }),
             ..Policy::default()
         });
-        let (time, ids) = self.id_window;
-        policy.id_window.millis = time.as_millis().try_into().unwrap_or(u64::MAX);
-        policy.id_window.ids = ids;
+        policy.id_window = self.id_window;
         if self.is_retained {
             policy.retention.retention_time_in_minutes = -1;
             policy.retention.retention_size_in_mb = -1;
@@ -443,4 +444,13 @@ impl SubPlan {
         };
         first.saturating_mul(1 << doublings.min(20)).min(longest)
     }
+}
+
+/// Returns a window for ids with a time in milliseconds and a count.
+pub(super) fn id_window(millis: Option<u64>, ids: Option<u32>) -> IdWindow {
+    update!(IdWindow {
+        millis,
+        ids,
+        ..IdWindow::default()
+    })
 }

@@ -346,7 +346,7 @@ mod tests {
         let mut settings = Policy::default();
         settings.dead_letter = Some(DeadLetter::default());
         settings.deduplication_limits = Some(Default::default());
-        settings.id_window.ids = 1;
+        settings.id_window.ids = Some(1);
         for (name, value) in json!(settings).as_object().unwrap() {
             let setters = POLICY_FIELDS.iter().filter(|field| field.sets(name));
             // Only the library sends ids, so no route offers their window.

@@ -315,7 +315,7 @@ impl World {
     fn check_idle(&mut self) -> Check {
         self.producers.iter_mut().for_each(|it| it.appender.leave());
         if self.habits.has_message_ids {
-            self.pass(IdWindow::default().millis * 1_000_000)?;
+            self.pass(IdWindow::default().longest_ms() * 1_000_000)?;
         }
         for _ in 0..2 {
             self.pass(2_000_000_000)?;

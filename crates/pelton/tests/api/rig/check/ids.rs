@@ -17,7 +17,7 @@ pub(super) struct Ids {
 /// although this returns `false`, unless the plan is exact.
 fn is_in_window(first: usize, second: usize, history: &History<'_>) -> bool {
     let original = &history.entries[first];
-    let (time, ids) = history.plan.topics[original.topic].id_window;
+    let window = history.plan.topics[original.topic].id_window;
     // Other ids can be stored in between only if they were sent by now.
     let all = history.topics[original.topic]
         .entries
@@ -30,10 +30,13 @@ fn is_in_window(first: usize, second: usize, history: &History<'_>) -> bool {
     });
     // The engine rounds the time of a send down to a millisecond.
     let age = history.now - original.sent.min(history.entries[second].sent);
-    let is_young = age + Duration::from_millis(1) <= time;
+    let is_young = age + Duration::from_millis(1) <= Duration::from_millis(window.least_ms());
     // Only a running engine can tell a step of the wall clock from time that has passed.
     let may_look_older = history.has_clock_steps && original.run != history.restarts;
-    is_young && !may_look_older && !original.may_be_lost && others.count() < ids as usize
+    is_young
+        && !may_look_older
+        && !original.may_be_lost
+        && window.ids.is_none_or(|ids| others.count() < ids as usize)
 }
 
 impl Checker for Ids {

@@ -8,7 +8,7 @@ use pelton::simulation::Simulation;
 use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};
 use crate::rig::marks::Marks;
-use crate::rig::plan::{Limit, Plan, Rate, Style, SubPlan, TopicPlan};
+use crate::rig::plan::{Limit, Plan, Rate, Style, SubPlan, TopicPlan, id_window};
 use crate::rig::step::{Ending, Fate, Form, Settle, Step};
 
 const STEPS: &[(usize, Step)] = &[
@@ -73,7 +73,7 @@ const SETTLES: [(usize, Settle); 10] = [
     (12, Settle::Ack),
 ];
 
-fn draw_topic(world: &Simulation, usual: Durability, ids: u32) -> TopicPlan {
+fn draw_topic(world: &Simulation, usual: Durability, ids: Option<u32>) -> TopicPlan {
     let durability = world.pick(&[usual, usual, usual, Memory, Written, Synced]);
     let partitions = world.pick(&[0, 0, 0, 1, 2]);
     let limit = world.weighted(&[
@@ -88,7 +88,7 @@ fn draw_topic(world: &Simulation, usual: Durability, ids: u32) -> TopicPlan {
         producers: 2,
         limits: vec![limit],
         attempts: world.pick(&[None, Some((3, 0)), Some((5, 0)), Some((0, 3))]),
-        id_window: (ms(world.pick(&[800, 600_000])), ids),
+        id_window: id_window(world.pick(&[Some(800), None]), ids),
         is_compacted: partitions == 0 && world.one_in(4),
         is_retained: durability != Memory && world.one_in(3),
         is_numbered: partitions == 0 && world.one_in(4),
@@ -209,12 +209,13 @@ fn draw(world: &Simulation) -> Plan {
     let usual = world.pick(&[Memory, Written, Synced]);
     let memory_bytes = world.pick(&[256 << 10, 512 << 10, 2 << 20]);
     let tracking_bytes = world.pick(&[4 << 10, 16 << 10, memory_bytes / 8]);
-    // One topic can take all the room for ids. With small windows instead, producers append ids themselves.
-    let ids = tracking_bytes as u32 / world.pick(&[256, 2_560]);
+    // One topic can take all the room for ids. With small counts instead, producers append ids themselves.
+    let ids = world.pick(&[None, Some(tracking_bytes as u32 / 2_560)]);
     let endings = [Ending::Shutdown, Ending::Kill, Ending::PowerCut];
     let mut plan = Plan {
         memory_bytes,
         tracking_bytes,
+        id_bytes: tracking_bytes / 8,
         is_prepared: world.one_in(4),
         is_mapped: world.one_in(2),
         topics: (0..2 + world.index(4))

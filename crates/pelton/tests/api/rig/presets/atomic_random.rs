@@ -9,7 +9,7 @@ use pelton::simulation::Simulation;
 
 use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};
-use crate::rig::plan::{Limit, Plan, Style, SubPlan, TopicPlan};
+use crate::rig::plan::{Limit, Plan, Style, SubPlan, TopicPlan, id_window};
 use crate::rig::step::{Ending, Form, Settle, Step};
 
 const DISTURBANCES: &[Step] = &[
@@ -35,7 +35,7 @@ fn draw(world: &Simulation) -> Plan {
     let topic = |producers, limits| TopicPlan {
         producers,
         limits,
-        id_window: (Duration::MAX, 1_000),
+        id_window: id_window(Some(u64::MAX), None),
         delay_max_ms: 1_000,
         is_retained: true,
         ..TopicPlan::new(Synced)

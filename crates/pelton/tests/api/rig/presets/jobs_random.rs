@@ -11,7 +11,7 @@ use crate::common::LONG;
 use crate::rig::campaign;
 use crate::rig::check::{Backlog, Checker, Feed, Killer};
 use crate::rig::dice::{Dice, ms};
-use crate::rig::plan::{Plan, Style, SubPlan, TopicPlan};
+use crate::rig::plan::{Plan, Style, SubPlan, TopicPlan, id_window};
 use crate::rig::step::{Ending, Form, Settle, Step};
 
 const PARTITIONS: usize = 3;
@@ -24,7 +24,7 @@ fn topic(durability: Durability, attempts: (u32, u32)) -> TopicPlan {
     TopicPlan {
         partitions: PARTITIONS,
         attempts: Some(attempts),
-        id_window: (TICK * 5 / 2, 3),
+        id_window: id_window(Some(TICK.as_millis() as u64 * 5 / 2), Some(3)),
         ..TopicPlan::new(durability)
     }
 }

@@ -8,7 +8,7 @@ use pelton::simulation::Simulation;
 
 use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};
-use crate::rig::plan::{Limit, Plan, Style, SubPlan, TopicPlan};
+use crate::rig::plan::{Limit, Plan, Style, SubPlan, TopicPlan, id_window};
 use crate::rig::step::{Ending, Form, Step};
 
 fn draw(world: &Simulation) -> Plan {
@@ -63,7 +63,7 @@ fn draw(world: &Simulation) -> Plan {
             producers: 2,
             limits: vec![world.pick(&limits)],
             is_numbered: partitions == 0 && world.one_in(3),
-            id_window: (ms(world.pick(&[800, 600_000])), 100),
+            id_window: id_window(world.pick(&[Some(800), None]), Some(100)),
             ..TopicPlan::new(world.pick(&[Written, Synced]))
         });
         plan.subs.push(match world.index(4) {

@@ -7,15 +7,15 @@ use pelton::simulation::Simulation;
 use crate::rig::campaign;
 use crate::rig::check::Checker;
 use crate::rig::dice::{Dice, ms};
-use crate::rig::plan::{Plan, Style, SubPlan, TopicPlan};
+use crate::rig::plan::{Plan, Style, SubPlan, TopicPlan, id_window};
 use crate::rig::step::{Ending, Form, Step};
 
 fn draw(world: &Simulation, _: &mut Vec<Box<dyn Checker>>) -> Plan {
     let topic = TopicPlan {
         producers: 2,
-        id_window: (
-            ms(world.pick(&[30, 800, 600_000])),
-            world.pick(&[5, 100, 1_000]),
+        id_window: id_window(
+            world.pick(&[Some(30), Some(800), None]),
+            world.pick(&[Some(5), Some(100), None]),
         ),
         ..TopicPlan::new(world.pick(&[Memory, Written, Synced, Synced]))
     };

@@ -452,8 +452,12 @@ impl Run<'_, '_> {
         let topic = self.pick_topic(|_, it| it.producers > 0)?;
         let plan = &self.plan.topics[topic];
         // Ids that expire during the pause below matter most.
-        let has_ids =
-            !plan.is_numbered && world.one_in(if plan.id_window.0 < ms(1_000) { 2 } else { 6 });
+        let has_ids = !plan.is_numbered
+            && world.one_in(if plan.id_window.longest_ms() < 1_000 {
+                2
+            } else {
+                6
+            });
         let count = match plan.durability == Durability::Memory && !self.plan.has_lossless(topic) {
             true => 3 * keys,
             false if has_ids => self.plan.tracking_bytes / 200,

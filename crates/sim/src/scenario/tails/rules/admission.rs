@@ -87,7 +87,7 @@ impl Model {
     /// Returns the ordinal of the entry that has this id, if the topic still remembers it.
     pub(in super::super) fn original(&self, id: Option<IdHash>) -> Option<usize> {
         let ordinal = *self.message_ids.get(&id?)?;
-        let forgotten_ms = self.entries[ordinal].publish_ms + IdWindow::default().millis;
+        let forgotten_ms = self.entries[ordinal].publish_ms + IdWindow::default().longest_ms();
         (self.now.wall_ms < forgotten_ms).then_some(ordinal)
     }
 

@@ -12,7 +12,8 @@ use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 use pelton_shard::exposition::{
     CONSUMER_FAMILIES, FAST_PATH_FAMILIES, FastPathSeries, JOB_FAMILIES, LATENCY_FAMILIES,
-    SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES, consumers, jobs, latencies,
+    OLDEST_ID_FAMILY, SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES, consumers,
+    jobs, latencies, oldest_id,
 };
 
 use super::{Label, storage};
@@ -188,6 +189,13 @@ impl Writer<'_> {
         for (name, help, rate) in TOPIC_RATES {
             self.per_topic((name, Kind::Gauge, help), |page, labels, topic| {
                 page.decimal(labels, rate(topic));
+            })
+            .await?;
+        }
+        if (self.topics.iter()).any(|(_, it)| it.stats().oldest_id_age_ms.is_some()) {
+            let (name, help) = OLDEST_ID_FAMILY;
+            self.per_topic((name, Kind::Gauge, help), |page, labels, topic| {
+                oldest_id(page, labels, topic.stats());
             })
             .await?;
         }

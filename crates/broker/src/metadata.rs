@@ -103,6 +103,10 @@ pub(crate) struct Metadata {
     in_flight: OrderedMap<u64, Transaction>,
     /// The waiting requests of each topic that is held or has a write in flight.
     busy: OrderedMap<String, RequestQueue>,
+    /// The stored rate of the engine, which the options of a run can override.
+    engine_rate: DispatchRate,
+    /// Whether the disk may differ from memory. A write that has failed can still have reached it.
+    is_in_doubt: bool,
 }
 
 /// A subscription that the log describes, and that is newer than the metadata.
@@ -136,6 +140,15 @@ impl Metadata {
 
     pub(crate) fn is_busy(&self, name: &str) -> bool {
         self.busy.contains_key(name)
+    }
+
+    /// Returns whether a setting has to be written, given whether it differs from the value in effect.
+    pub(crate) fn needs_write(&self, is_changed: bool) -> bool {
+        is_changed || self.is_in_doubt
+    }
+
+    pub(crate) fn on_failed_write(&mut self) {
+        self.is_in_doubt = true;
     }
 
     /// Returns the queue of a topic that has a write in flight.
@@ -205,7 +218,12 @@ impl Metadata {
         self.begin(id, ENGINE_NAME, writes.collect(), change, Written::Nothing)
     }
 
+    pub(crate) fn has_engine_rate(&self, rate: DispatchRate) -> bool {
+        !self.needs_write(rate != self.engine_rate)
+    }
+
     pub(crate) fn put_engine_rate(&mut self, id: RequestId, rate: DispatchRate) -> Effect {
+        self.engine_rate = rate;
         let value = serde_json::to_vec(&rate).expect("numbers serialize to JSON");
         let writes = vec![(DISPATCH_RATE_KEY.to_owned(), Some(value))];
         self.begin(
@@ -288,9 +306,14 @@ impl Metadata {
             let record = Box::new(TopicRecord::decode(key, value)?);
             return Ok((record.shard == self.shard).then_some(Restored::Topic(record)));
         }
-        if key == DISPATCH_RATE_KEY && options.dispatch_rate.is_none() {
-            let rate = serde_json::from_slice(value).map_err(|error| invalid(&error))?;
-            return Ok(Some(Restored::EngineRate(rate)));
+        if key == DISPATCH_RATE_KEY {
+            let applies = options.dispatch_rate.is_none();
+            match serde_json::from_slice(value) {
+                Ok(rate) => self.engine_rate = rate,
+                Err(error) if applies => return Err(invalid(&error)),
+                Err(_) => self.is_in_doubt = true,
+            }
+            return Ok(applies.then_some(Restored::EngineRate(self.engine_rate)));
         }
         if key == self.next_key_name() {
             let stored = String::from_utf8_lossy(value).parse::<u64>();

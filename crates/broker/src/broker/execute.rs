@@ -257,7 +257,9 @@ impl Broker {
     fn execute_shard(&mut self, id: RequestId, op: ShardOp) -> Response {
         let cx = &mut self.cx;
         let reply = match op {
-            ShardOp::SetDispatchRate(rate) if self.options.durable => {
+            ShardOp::SetDispatchRate(rate)
+                if self.options.durable && !self.metadata.has_engine_rate(rate) =>
+            {
                 let write = self.metadata.put_engine_rate(id, rate);
                 cx.effects.push_back(write);
                 return Ok(None);

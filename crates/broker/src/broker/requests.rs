@@ -127,10 +127,11 @@ impl Broker {
         let is_stored = done.result.is_ok();
         let response = match done.result {
             Ok(()) => self.apply(id, change),
-            Err(error) => Err(RequestError::Metadata {
-                name: name.clone(),
-                error,
-            }),
+            Err(error) => {
+                self.metadata.on_failed_write();
+                let name = name.clone();
+                Err(RequestError::Metadata { name, error })
+            }
         };
         if let Some(topic) = self.topics.named_mut(&name) {
             topic.unpin(&mut self.cx);

@@ -207,10 +207,10 @@ impl Broker {
         edit: impl FnOnce(&mut SubscriptionRecord),
     ) -> Response {
         let sub = &self.subs[sub];
-        let (topic, is_stored) = (sub.info().topic.id, sub.info().is_stored());
         let mut stored = sub.record();
         edit(&mut stored);
-        self.store_sub(id, topic, is_stored, change, stored)
+        let is_stored = sub.info().is_stored() && self.metadata.needs_write(stored != sub.record());
+        self.store_sub(id, sub.info().topic.id, is_stored, change, stored)
     }
 
     pub(super) fn store_sub(

@@ -138,7 +138,9 @@ impl Broker {
         };
         self.check_policy(topic, &policy)?;
         let overridden = current.overridden() | &policy.differences(current.policy());
-        self.change_policy(id, topic, current.is_stored(), policy, overridden)
+        let is_changed = policy != *current.policy();
+        let is_stored = current.is_stored() && self.metadata.needs_write(is_changed);
+        self.change_policy(id, topic, is_stored, policy, overridden)
     }
 
     pub(super) fn set_id_window(

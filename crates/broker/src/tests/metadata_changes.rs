@@ -192,8 +192,11 @@ fn data_path_continues_during_a_metadata_write() {
     world.config.capped = true;
     let (a, b) = (world.attach(0), world.attach(1));
     world.disk.holds_meta = true;
-    let (topic, policy) = (world.topic, Box::new(Policy::default()));
-    world.begin(Request::Topic(topic, TopicOp::SetPolicy(policy)));
+    let policy = Box::new(Policy {
+        message_ttl_seconds: 3_600,
+        ..Policy::default()
+    });
+    world.begin(Request::Topic(world.topic, TopicOp::SetPolicy(policy)));
     world.publish(4, 1);
     world.store();
     assert_eq!(world.flow(a, 2), 2);

@@ -311,6 +311,30 @@ fn a_topic_rate_applies_to_partitions_created_before_and_after_a_restart() {
 }
 
 #[test]
+fn setting_what_is_already_set_writes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path());
+    server.expect(204, "PUT", TOPIC, "");
+    server.expect(204, "PUT", &format!("{TOPIC}/subscription/a"), "");
+    let files =
+        || ["meta.redb", "server.redb"].map(|it| std::fs::read(dir.path().join(it)).unwrap());
+    for path in [
+        "/admin/v2/brokers",
+        "/admin/v2/namespaces/public/default",
+        TOPIC,
+        &format!("{TOPIC}/a"),
+    ] {
+        let has_written = [50, 50, 60].map(|it| {
+            let (before, path) = (files(), format!("{path}/dispatchRate"));
+            server.expect(204, "POST", &path, &rate(it).to_string());
+            files() != before
+        });
+        assert_eq!(has_written, [true, false, true], "{path}");
+    }
+    server.stop();
+}
+
+#[test]
 fn a_subscription_and_the_server_have_rates_of_their_own() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path());

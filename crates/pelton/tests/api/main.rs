@@ -119,6 +119,7 @@ mod stress_random;
 mod subscription_latency;
 mod subscription_types;
 mod turn_quota;
+mod unchanged_settings;
 mod view_memory;
 mod waits;
 mod warnings;

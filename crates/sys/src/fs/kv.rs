@@ -173,6 +173,14 @@ impl Kv {
         })
     }
 
+    /// Returns whether `writes` would change nothing, or false if the store cannot be read.
+    #[must_use]
+    pub fn reflects(&self, writes: &[KvWrite]) -> bool {
+        let is_reflected = |it: &Database| is_applied(it, writes).unwrap_or(false);
+        self.0.check_in_place("read metadata").is_ok()
+            && self.0.lock().as_ref().is_some_and(is_reflected)
+    }
+
     /// Returns how often [`Kv::apply`] has failed, for all stores of this process.
     #[must_use]
     pub fn write_failures() -> u64 {

@@ -124,6 +124,7 @@ impl Store {
         let (result, remedy) = match self {
             _ if writes.is_empty() => return Ok(()),
             Store::Memory => return Ok(()),
+            Store::File(kv) if kv.reflects(writes) => return Ok(()),
             Store::File(kv) => (
                 kv.apply(writes),
                 "free disk space, or make the data directory writable",

@@ -1,4 +1,4 @@
-//! Times each job of a consumer or a handler, for the flight recorder.
+//! Times each job of a consumer, a pool's worker or a handler, for the flight recorder.
 //!
 //! Samples miss most single stalls, and the shard cannot see when an application receives. So the
 //! thread that runs a job reads the clock itself. A budget keeps that from slowing down a fast
@@ -35,7 +35,7 @@ pub struct RunningJob {
     pub started_ns: u64,
 }
 
-/// The budget of one consumer, and the job that it has received last. Only the receiving thread
+/// The budget of one consumer or worker, and the job that it has received last. Only the receiving thread
 /// spends the budget and begins a job, but any thread can end one.
 #[derive(Debug)]
 pub struct JobTimer {
@@ -48,8 +48,8 @@ pub struct JobTimer {
     started_ns: AtomicU64,
 }
 
-impl JobTimer {
-    pub(crate) fn new() -> JobTimer {
+impl Default for JobTimer {
+    fn default() -> JobTimer {
         JobTimer {
             full_ns: AtomicU64::new(0),
             is_armed: AtomicBool::new(true),
@@ -59,7 +59,9 @@ impl JobTimer {
             started_ns: AtomicU64::new(0),
         }
     }
+}
 
+impl JobTimer {
     /// Returns when the budget would be full again after `cost_ns`, if it covers that.
     fn full_after(&self, cost_ns: u64, now_ns: u64) -> Option<u64> {
         let full_ns = self.full_ns.load(Relaxed).max(now_ns) + cost_ns;
@@ -136,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_burst_uses_up_the_budget_and_time_restores_it() {
-        let timer = JobTimer::new();
+        let timer = JobTimer::default();
         let admitted = |now_ns| (0..).take_while(|_| timer.admits_receive(now_ns)).count();
         assert_eq!((admitted(0), timer.is_armed()), (1_000, false));
         assert!(!timer.resume(15 * RECEIVE_NS));

@@ -405,7 +405,7 @@ impl Account {
         self.permits.asked.0.load(Ordering::Relaxed) == u64::MAX
     }
 
-    /// Has a handle or a handler time its jobs, for the flight recorder.
+    /// Has a handle, a pool or a handler time its jobs, for the flight recorder.
     pub fn time_jobs(&self) {
         self.permits.timings.add_job_timer();
         if self.accepts_leases {

@@ -64,7 +64,7 @@ pub struct Timings {
     uncollected: AtomicU64,
     inline: [Slot; INLINE_SLOTS],
     more: OnceBox<[Slot; SLOTS - INLINE_SLOTS]>,
-    /// Present if the flight recorder is on, for a handle or a handler.
+    /// Present if the flight recorder is on. The workers of a pool then use one each in its place.
     job_timer: OnceBox<JobTimer>,
 }
 
@@ -210,19 +210,17 @@ impl Timings {
         self.job_timer.get()
     }
 
-    /// Gives the job timer its next job, which [`Timings::may_time`] then reports too. The previous
-    /// one must have ended.
-    pub fn begin_job(&self, job: RunningJob) {
-        if let Some(timer) = self.job_timer() {
-            self.mark(job.ordinal).fetch_add(1, Relaxed);
-            timer.begin(job);
-        }
+    /// Gives a timer its next job, which [`Timings::may_time`] then reports too. The previous one
+    /// must have ended.
+    pub fn begin_job(&self, timer: &JobTimer, job: RunningJob) {
+        self.mark(job.ordinal).fetch_add(1, Relaxed);
+        timer.begin(job);
     }
 
-    /// Ends the job timer's job, if there is one and `is_it` accepts its ordinal.
+    /// Ends a timer's job, if there is one and `is_it` accepts its ordinal.
     #[inline]
-    pub fn end_job(&self, is_it: impl FnOnce(u64) -> bool) -> Option<RunningJob> {
-        let job = self.job_timer()?.end(is_it)?;
+    pub fn end_job(&self, timer: &JobTimer, is_it: impl FnOnce(u64) -> bool) -> Option<RunningJob> {
+        let job = timer.end(is_it)?;
         self.mark(job.ordinal).fetch_sub(1, Relaxed);
         Some(job)
     }
@@ -236,7 +234,7 @@ impl Timings {
     }
 
     pub(crate) fn add_job_timer(&self) {
-        self.job_timer.get_or_init(JobTimer::new);
+        self.job_timer.get_or_init(JobTimer::default);
     }
 
     pub(crate) fn start_delivered(&self, ordinal: u64) -> Option<usize> {

@@ -101,7 +101,7 @@ impl Subscription {
         if request.has_histograms {
             self.samples.add_histograms(&self.info, cx);
         }
-        if cx.sampler.slowest.is_some() && request.is_embedded && request.pool.is_none() {
+        if cx.sampler.slowest.is_some() && request.is_embedded {
             request.account.time_jobs();
         }
         let (rank, pool) = (request.failover_rank, request.pool.take());

@@ -275,7 +275,10 @@ impl Consumer {
     #[doc(hidden)]
     #[inline]
     pub fn forget_job(&mut self) {
-        self.handle.granter().timings().end_job(|_| true);
+        let timings = self.handle.granter().timings();
+        if let Some(timer) = timings.job_timer() {
+            timings.end_job(timer, |_| true);
+        }
     }
 
     /// Receives the next entry asynchronously, on any executor.

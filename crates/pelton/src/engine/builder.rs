@@ -438,13 +438,14 @@ impl Builder {
     ///
     /// - Every slow call of a handler, up to 500,000 calls a second and in bursts of 5,000. Beyond
     ///   that, up to 64 calls are timed together, and the last of them is named.
-    /// - Every job of a consumer or a stage, from its receive until it is settled or the next
-    ///   receive, up to 100,000 a second and in bursts of 1,000. Beyond that, only some are timed.
+    /// - Every job of a consumer, a stage or a worker of a pool, from its receive until it is settled
+    ///   or the next receive. Each of them times up to 100,000 a second and bursts of 1,000, and
+    ///   only some beyond that.
     ///   Entries that one `pelton_recv_many` of the C library returns together are not.
     /// - The oldest unacked message of any consumer, once it has been that for 200 ms. Its time can
     ///   be 150 ms too short. If it is still waiting and was not sampled, its wait counts only from
     ///   when it was found.
-    /// - Every job of a pool that takes 200 ms or more, up to 256 that run at once.
+    /// - Every job of a pool that takes 200 ms or more, whatever its rate, up to 256 that run at once.
     pub fn flight_recorder(mut self, is_on: bool) -> Builder {
         self.options.flight_recorder = is_on;
         self

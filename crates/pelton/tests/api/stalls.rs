@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use pelton::SubscriptionKind::{Exclusive, Shared};
+use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
 use pelton::diagnostics::{SlowMessage, Trace};
 use pelton::policy::DispatchRate;
 use pelton::threading::Clock;
@@ -159,6 +159,84 @@ fn stalls_on_the_fast_path_are_named_and_leave_the_consumer_on_it() {
     assert_eq!(path.subscription("s").unwrap().receive_fallback, None);
     let trace = trace(&f.engine, &mut f.driver);
     assert_stalls(&rows(&trace, "s", "slow job"), stalled);
+}
+
+/// How a worker ends a job.
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Ack,
+    Reject,
+    Write,
+}
+
+/// Sends 2,000 jobs a second to a pool, of which five stall. They start at different times between
+/// two looks of the shard.
+fn check_pool(durability: Durability, kind: SubscriptionKind, workers: usize, ending: Ending) {
+    let mut f = recording(durability);
+    let pool = f.topic.subscribe("s").kind(kind).begin_shared();
+    let mut workers = vec![f.driver.run_until(pool).unwrap(); workers];
+    let mut writer = matches!(ending, Ending::Write).then(|| {
+        let writer = f.engine.atomic_writer().source(&f.topic).begin();
+        f.driver.run_until(writer).unwrap()
+    });
+    let mut running = Vec::from_iter(workers.iter().map(|_| None::<(u32, Delivery)>));
+    let mut stalled = Vec::new();
+    for step in 0..650_u32 {
+        let number_bytes = step.to_le_bytes();
+        let job = Message::new(&number_bytes).key(&number_bytes);
+        f.producer.send_message(job).unwrap();
+        f.driver.run_for(Duration::from_micros(500));
+        for (worker, running) in workers.iter_mut().zip(&mut running) {
+            match (running.take_if(|it| it.0 == step), ending) {
+                (None, _) => {}
+                (Some((_, job)), Ending::Ack) => job.ack(),
+                (Some((_, job)), Ending::Reject) => job.reject(),
+                (Some((_, job)), Ending::Write) => {
+                    let mut write = writer.as_mut().unwrap().try_write().unwrap().unwrap();
+                    write.ack(job).unwrap();
+                    drop(write.commit());
+                    while f.driver.run_once().items > 0 {}
+                }
+            }
+            while running.is_none()
+                && let Some(job) = worker.try_recv().unwrap()
+            {
+                if number(job.messages()) % 123 == 77 {
+                    stalled.push(job.position());
+                    *running = Some((step + 40, job));
+                } else {
+                    job.ack();
+                }
+            }
+        }
+    }
+    let trace = trace(&f.engine, &mut f.driver);
+    println!(
+        "{durability:?}, {kind:?}, {} workers, {ending:?}",
+        workers.len()
+    );
+    let jobs = rows(&trace, "s", "slow job");
+    assert_eq!(
+        BTreeSet::from_iter(jobs.iter().map(|it| it.position)),
+        BTreeSet::from_iter(stalled.iter().copied())
+    );
+    // The time of a job that is also sampled lasts until its atomic write is stored.
+    let most_ns = STALL_NS + if writer.is_some() { 2 * MS } else { MS };
+    let is_exact = |it: &SlowMessage| (STALL_NS..most_ns).contains(&it.took_ns);
+    assert!(jobs.len() == 5 && jobs.iter().all(is_exact), "{jobs:?}");
+    let waits = rows(&trace, "s", "no free worker");
+    let is_blamed = |it: &SlowMessage| stalled.contains(&it.position) && it.took_ns > STALL_NS / 4;
+    assert!(!waits.iter().any(is_blamed), "{waits:?}");
+}
+
+#[test]
+fn every_short_stall_of_a_worker_is_named() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        check_pool(durability, Shared, 1, Ending::Ack);
+        check_pool(durability, Shared, 3, Ending::Reject);
+        check_pool(durability, KeyShared, 2, Ending::Ack);
+    }
+    check_pool(Durability::Synced, Shared, 2, Ending::Write);
 }
 
 #[test]

@@ -249,8 +249,22 @@ impl Subscription {
             self.samples.plan_look(self.info.id, cx);
         }
         self.samples.oldest = Some((oldest, now_ns));
-        self.samples
-            .check_offers(|it| pools.is_on_offer(it), now_ns);
+        // The time for which a job has run is no wait for a worker.
+        let claimed_ns = |ordinal| {
+            let mut claimed_ns = now_ns;
+            for (_, workers, _) in pools.each() {
+                workers.for_each_job(&mut |job, started_ns| {
+                    if job == ordinal {
+                        claimed_ns = claimed_ns.min(started_ns);
+                    }
+                });
+            }
+            claimed_ns
+        };
+        (self.samples).check_offers(
+            |it| (!pools.is_on_offer(it)).then(|| claimed_ns(it)),
+            now_ns,
+        );
         found.into_iter().for_each(|it| self.samples.add_found(it));
         self.advance_samples(cx);
     }

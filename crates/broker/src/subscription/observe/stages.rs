@@ -281,11 +281,12 @@ impl Samples {
     }
 
     /// A pool has only a few stopwatches, so its workers time only some claims. For the other
-    /// samples, the time until a look finds them claimed counts as a wait for a worker.
-    pub(super) fn check_offers(&mut self, is_on_offer: impl Fn(u64) -> bool, now_ns: u64) {
+    /// samples, a look ends the wait for a worker. `claimed_ns` returns `None` for an entry on offer.
+    pub(super) fn check_offers(&mut self, claimed_ns: impl Fn(u64) -> Option<u64>, now_ns: u64) {
         let untimed = |it: &&mut Sample| it.is_offered && it.stopwatch.is_none();
         for sample in self.list.iter_mut().chain(&mut self.found).filter(untimed) {
-            sample.wait_for_worker(now_ns, !is_on_offer(sample.ordinal));
+            let claimed_ns = claimed_ns(sample.ordinal);
+            sample.wait_for_worker(claimed_ns.unwrap_or(now_ns), claimed_ns.is_some());
         }
     }
 

@@ -11,8 +11,8 @@ use crate::Position;
 use crate::Warning;
 use crate::port::{
     AckCoalescer, AckSender, Attachment, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
-    Delay, DeliveryId, DeliveryOp, EntryBuf, Granter, JobEnd, Lender, SLOW_NS, Settlement, SlowJob,
-    TopicId,
+    Delay, DeliveryId, DeliveryOp, EntryBuf, Granter, JobEnd, JobTimer, Lender, RunningJob,
+    SLOW_NS, Settlement, SlowJob, TopicId,
 };
 use crate::shards::Shards;
 
@@ -59,6 +59,9 @@ pub(in crate::consumer) struct Acker {
     /// The number of seeks before `id` was issued.
     resets: u32,
     counter: AckSender,
+    /// The timer of a pool's worker, if the flight recorder is on. The workers share `counter`, but
+    /// each runs a job of its own.
+    worker_timer: Option<Box<JobTimer>>,
     options: AckOptions,
     pub(in crate::consumer) rewinds: Rewinds,
     closed: AtomicBool,
@@ -82,27 +85,49 @@ impl Acker {
             resets: handle.resets(),
             acks: handle.ack_sender(),
         };
-        Acker::attached(&attachment, handle.signal(), shards, (topic, options))
+        Lender::new(Acker::attached(
+            &attachment,
+            handle.signal(),
+            shards,
+            (topic, options),
+        ))
     }
 
-    pub(in crate::consumer) fn attached(
+    pub(in crate::consumer) fn of_worker(
         attachment: &Attachment,
         signal: &Arc<ConsumerSignal>,
         shards: &Shards,
         (topic, options): (&str, AckOptions),
     ) -> Lender<Acker, EntryBuf> {
         Lender::new(Acker {
+            worker_timer: attachment
+                .acks
+                .timings()
+                .job_timer()
+                .map(|_| Box::default()),
+            ..Acker::attached(attachment, signal, shards, (topic, options))
+        })
+    }
+
+    fn attached(
+        attachment: &Attachment,
+        signal: &Arc<ConsumerSignal>,
+        shards: &Shards,
+        (topic, options): (&str, AckOptions),
+    ) -> Acker {
+        Acker {
             shards: shards.clone(),
             signal: Arc::clone(signal),
             id: attachment.id,
             resets: attachment.resets,
             counter: attachment.acks.clone(),
+            worker_timer: None,
             options,
             rewinds: Rewinds::new(options.rewinds),
             closed: AtomicBool::new(false),
             topic: topic.into(),
             has_warned_of_ack: AtomicBool::new(false),
-        })
+        }
     }
 
     /// Returns the replacement for this `Acker` after a seek.
@@ -213,11 +238,37 @@ impl Acker {
         self.shards.at(self.signal.home()).now_ns()
     }
 
+    #[inline(always)]
+    pub(in crate::consumer) fn worker_timer(&self) -> Option<&JobTimer> {
+        self.worker_timer.as_deref()
+    }
+
+    /// Starts to time a job, if the timer's budget allows that. The previous one must have ended.
+    pub(in crate::consumer) fn begin_job(
+        &self,
+        timer: &JobTimer,
+        (ordinal, position): (u64, Position),
+        redeliveries: u32,
+        started_ns: u64,
+    ) {
+        if timer.is_armed() && timer.admits_receive(started_ns) {
+            let job = RunningJob {
+                ordinal,
+                position: [position.ledger, position.entry],
+                redeliveries,
+                started_ns,
+            };
+            self.counter.timings().begin_job(timer, job);
+        }
+    }
+
     /// Ends the job that is being timed if `is_it` accepts its ordinal, and tells the shard if it
     /// was slow.
     #[inline]
     pub(in crate::consumer) fn end_job(&self, is_it: impl FnOnce(u64) -> bool, end: JobEnd) {
-        if let Some(job) = self.counter.timings().end_job(is_it)
+        let timings = self.counter.timings();
+        if let Some(timer) = self.worker_timer().or_else(|| timings.job_timer())
+            && let Some(job) = timings.end_job(timer, is_it)
             && let ended_ns = self.now_ns()
             && ended_ns.saturating_sub(job.started_ns) >= SLOW_NS
         {

@@ -9,9 +9,7 @@ use super::deadlines::Deadlines;
 use crate::Durability;
 use crate::consumer::deliveries::held::Held;
 use crate::consumer::{Consumer, Delivery, Next};
-use crate::port::{
-    Data, DeliveryOp, JobEnd, JobTimer, Popped, Removals, Run, RunningJob, Settlement,
-};
+use crate::port::{Data, DeliveryOp, JobEnd, JobTimer, Popped, Removals, Run, Settlement};
 
 /// Dropped entries are spared for at most this long after the first of them. A program that takes one entry
 /// with each poll would otherwise work through a whole window of values that get older and older.
@@ -350,15 +348,8 @@ impl Consumer {
         if timer.resume(started_ns) {
             self.handle.notices().raise_attention();
         }
-        if timer.is_armed() && timer.admits_receive(started_ns) {
-            let position = held.position();
-            timings.begin_job(RunningJob {
-                ordinal: held.ordinal,
-                position: [position.ledger, position.entry],
-                redeliveries: held.redeliveries,
-                started_ns,
-            });
-        }
+        let entry = (held.ordinal, held.position());
+        (self.acker).begin_job(timer, entry, held.redeliveries, started_ns);
     }
 }
 

@@ -14,8 +14,8 @@ use crate::consumer::deliveries::converted::Converted;
 use crate::consumer::deliveries::held::Held;
 use crate::consumer::receive::key_check::KeyCheck;
 use crate::port::{
-    AckSet, AtCursor, Data, DeliveryOp, EntryBuf, LeasedPool, Lender, Offer, OfferPart, Offered,
-    Place, PoolReader, Settlement, WorkerSeat,
+    AckSet, AtCursor, Data, DeliveryOp, EntryBuf, JobEnd, JobTimer, LeasedPool, Lender, Offer,
+    OfferPart, Offered, Place, PoolReader, Settlement, WorkerSeat,
 };
 
 /// How many entries ahead a claim starts loading, to hide the transfer from the producer's core.
@@ -107,6 +107,9 @@ impl Claimer {
                     acker,
                 );
             }
+            if let Some(timer) = acker.worker_timer() {
+                time_job(acker, timer, (block, slot), (ordinal, 0), part, seat);
+            }
             return Some(Held {
                 loan: acker.lend_often(block),
                 converted: None,
@@ -148,6 +151,17 @@ impl Claimer {
         let (slot, id) = (offer.first_slot.wrapping_add(index), offer.delivery(index));
         (acker.counter().timings()).on_claim(id.ordinal, || clock().now_ns());
         offer.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
+        if let Some(timer) = acker.worker_timer() {
+            let attempt = (id.ordinal, offer.used_attempts);
+            time_job(
+                acker,
+                timer,
+                (&offer.block, slot),
+                attempt,
+                &self.part,
+                seat,
+            );
+        }
         Some(Held {
             loan: acker.lend_often(&offer.block),
             converted: None,
@@ -223,7 +237,7 @@ impl Claimer {
             let acker = match &mut self.acker {
                 Some(acker) if acker.id().serial == part.port.serial() => acker,
                 // This is the first use, or there has been a seek.
-                other => other.insert(Acker::attached(
+                other => other.insert(Acker::of_worker(
                     &*part.port.attachment()?,
                     &part.signal,
                     part.topic.shards(),
@@ -274,6 +288,14 @@ impl Claimer {
         self.used_attempts
     }
 
+    /// Ends the timing of the last claim's job, unless its settlement has done that.
+    #[inline]
+    pub(super) fn end_job(&self) {
+        if let Some(acker) = self.acker.as_ref().filter(|it| it.worker_timer().is_some()) {
+            acker.end_job(|_| true, JobEnd::NextReceive);
+        }
+    }
+
     /// Lets go of the block of the last claim.
     pub(super) fn leave(&mut self) {
         (self.offer, self.is_plain, self.lease) = (None, false, None);
@@ -303,6 +325,38 @@ impl Claimer {
             acker.counter().ask_once(self.received, send);
         }
         is_drained
+    }
+}
+
+impl Drop for Claimer {
+    fn drop(&mut self) {
+        if !self.part.topic.wait_policy().is_forked() {
+            self.end_job();
+        }
+    }
+}
+
+/// Ends the timing of a worker's last job, and begins that of the entry which it has just claimed.
+#[cold]
+#[inline(never)]
+fn time_job(
+    acker: &Acker,
+    timer: &JobTimer,
+    (block, slot): (&EntryBuf, u32),
+    (ordinal, used_attempts): (u64, u32),
+    part: &Part,
+    seat: &WorkerSeat,
+) {
+    acker.end_job(|_| true, JobEnd::NextReceive);
+    // Short jobs share a reading of the clock. That is recent enough for the budget, but not for a start.
+    if timer.is_armed() || timer.resume(seat.started_ns()) {
+        let entry = (ordinal, block.meta(slot).position);
+        acker.begin_job(
+            timer,
+            entry,
+            used_attempts,
+            part.topic.engine.clock.now_ns(),
+        );
     }
 }
 

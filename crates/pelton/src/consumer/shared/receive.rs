@@ -44,7 +44,7 @@ impl SharedConsumer {
             self.claimers
                 .extend(added.map(|it| Claimer::new(Arc::clone(it))));
         }
-        self.seat.clear_job();
+        self.clear_job();
         let (last, mut ended, mut announced) = (self.last, 0, None);
         if self.claimers.len() > 1 {
             if let found @ Some(_) = self.take_from_others(&mut ended) {
@@ -87,8 +87,12 @@ impl SharedConsumer {
     }
 
     /// Records that the worker no longer runs its last entry.
+    #[inline]
     pub(in crate::consumer) fn clear_job(&self) {
         self.seat.clear_job();
+        if let Some(claimer) = self.claimers.get(self.last) {
+            claimer.end_job();
+        }
     }
 
     /// Lets go of the block of that entry.

@@ -247,6 +247,12 @@ impl WorkerSeat {
         self.0.start.begin(clock)
     }
 
+    /// Returns what [`WorkerSeat::start_job`] has returned last.
+    #[must_use]
+    pub fn started_ns(&self) -> u64 {
+        self.0.start.started_ns()
+    }
+
     /// Records the entry that the worker is about to claim. The claim publishes this, so a shard that knows
     /// of the claim also finds the worker.
     #[inline(always)]

@@ -6,7 +6,7 @@ use crate::text::{Kind, Page};
 
 /// The counters of one subscription as plain numbers.
 ///
-/// Arrays are `[scope][unit]`: broker, topic, subscription; messages, bytes. Values are monotonic,
+/// Arrays are `[scope][unit]`: broker, topic, subscription; messages, bytes. Counters are monotonic,
 /// written only by the subscription's shard, and saturate at 2^63 - 1. They reset only with a new
 /// engine or subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub struct Throttled {
     pub withheld_messages: u64,
     /// Bytes withheld by rate limits.
     pub withheld_bytes: u64,
+    /// The limits that apply now.
+    pub has_limit: [[bool; 2]; 3],
 }
 
 /// One of [`Throttled::fields`], serialized as the number alone.
@@ -66,6 +68,13 @@ const SECONDS: [[&str; 2]; 3] = [
 ];
 
 impl Throttled {
+    /// Returns whether a limit has series. It has them before its first event, so that a rate includes that.
+    fn is_listed(&self, scope: usize, unit: usize) -> bool {
+        self.has_limit[scope][unit]
+            || self.events[scope][unit] > 0
+            || self.throttled_ns[scope][unit] > 0
+    }
+
     /// Returns every value under its name in the JSON statistics of a subscription. Numbers above
     /// 2^53 lose their last digits in readers that keep them as doubles: the page has them in full.
     pub fn fields(&self) -> impl Iterator<Item = (&'static str, Field)> + '_ {
@@ -110,12 +119,12 @@ pub const THROTTLED_FAMILIES: &[(&str, &str, ThrottledSeries)] = &[
     (
         "pulsar_subscription_dispatch_throttled_msgs",
         "Messages withheld by rate limits, summed over passes.",
-        |page, labels, throttled| page.number(labels, throttled.withheld_messages),
+        |page, labels, throttled| withheld(page, labels, throttled, throttled.withheld_messages),
     ),
     (
         "pulsar_subscription_dispatch_throttled_bytes",
         "Bytes withheld by rate limits, summed over passes.",
-        |page, labels, throttled| page.number(labels, throttled.withheld_bytes),
+        |page, labels, throttled| withheld(page, labels, throttled, throttled.withheld_bytes),
     ),
     (
         "pelton_subscription_dispatch_throttled_seconds_total",
@@ -124,7 +133,7 @@ pub const THROTTLED_FAMILIES: &[(&str, &str, ThrottledSeries)] = &[
     ),
 ];
 
-/// Writes the rate limit families, including series that are zero.
+/// Writes the rate limit families.
 pub fn throttled_page(page: &mut Page, rows: &[ThrottledRow<'_>]) {
     for (name, help, series) in THROTTLED_FAMILIES {
         page.family(name, Kind::Counter, help);
@@ -136,16 +145,26 @@ pub fn throttled_page(page: &mut Page, rows: &[ThrottledRow<'_>]) {
 
 fn events(page: &mut Page, labels: &[(&str, &str)], throttled: &Throttled, unit: usize) {
     for (scope, reason) in REASONS.into_iter().enumerate() {
-        let labels = with(labels, &[("reason", reason)]);
-        page.number(&labels, throttled.events[scope][unit]);
+        if throttled.is_listed(scope, unit) {
+            let labels = with(labels, &[("reason", reason)]);
+            page.number(&labels, throttled.events[scope][unit]);
+        }
+    }
+}
+
+fn withheld(page: &mut Page, labels: &[(&str, &str)], throttled: &Throttled, amount: u64) {
+    if *throttled != Throttled::default() {
+        page.number(labels, amount);
     }
 }
 
 fn seconds(page: &mut Page, labels: &[(&str, &str)], throttled: &Throttled) {
     for (scope, reason) in REASONS.into_iter().enumerate() {
         for (unit, name) in UNITS.into_iter().enumerate() {
-            let labels = with(labels, &[("reason", reason), ("unit", name)]);
-            page.seconds(&labels, u128::from(throttled.throttled_ns[scope][unit]));
+            if throttled.is_listed(scope, unit) {
+                let labels = with(labels, &[("reason", reason), ("unit", name)]);
+                page.seconds(&labels, u128::from(throttled.throttled_ns[scope][unit]));
+            }
         }
     }
 }
@@ -172,6 +191,7 @@ mod tests {
             throttled_ns: [[1, 2], [3, 4], [5, 1_500_000_000]],
             withheld_messages: 4095,
             withheld_bytes: 32_760,
+            has_limit: Default::default(),
         }
     }
 
@@ -198,9 +218,17 @@ mod tests {
     #[test]
     fn every_counter_is_on_the_page_with_the_labels_of_its_subscription() {
         let mut page = Page::new();
+        let unused = Throttled {
+            has_limit: [[true; 2]; 3],
+            ..Throttled::default()
+        };
         throttled_page(
             &mut page,
-            &[(&LABELS, throttled()), (&LABELS[..1], Throttled::default())],
+            &[
+                (&LABELS, throttled()),
+                (&LABELS[..1], unused),
+                (&LABELS[..2], Throttled::default()),
+            ],
         );
         let text = page.finish();
         let labels = r#"cluster="c",namespace="n",topic="a\"b",subscription="s""#;
@@ -222,7 +250,7 @@ mod tests {
             assert!(text.contains(&line), "{line}\n{text}");
         }
         let samples = text.lines().filter(|line| !line.starts_with('#')).count();
-        assert_eq!(samples, 2 * (3 + 3 + 1 + 1 + 6), "zeros are shown");
+        assert_eq!(samples, 2 * (3 + 3 + 1 + 1 + 6), "only limits have series");
     }
 
     #[test]
@@ -233,6 +261,7 @@ mod tests {
                 throttled_ns: [[value; 2]; 3],
                 withheld_messages: value,
                 withheld_bytes: value,
+                has_limit: Default::default(),
             };
             let mut page = Page::new();
             throttled_page(&mut page, &[(&LABELS, row)]);

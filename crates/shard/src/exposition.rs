@@ -87,62 +87,71 @@ pub fn oldest_id(page: &mut Page, labels: &[(&str, &str)], topic: &TopicStats) {
     }
 }
 
+/// Leaves out a series while it is 0. Most of a subscription's are while it is idle, and a page can have
+/// thousands of such subscriptions.
+pub fn unless_zero<V: Default + PartialEq>(value: V) -> Option<V> {
+    (value != V::default()).then_some(value)
+}
+
+/// Returns the value of a subscription's gauge, unless it has no such series.
+pub type Gauge = Get<SubscriptionStats, Option<u64>>;
+
 /// The name, help text and value of each gauge that has a series per subscription.
-pub const SUBSCRIPTION_FAMILIES: [(&str, &str, Get<SubscriptionStats>); 11] = [
+pub const SUBSCRIPTION_FAMILIES: [(&str, &str, Gauge); 11] = [
     (
         "pulsar_subscription_back_log",
         "Backlog in messages.",
-        |sub| sub.backlog_messages,
+        |sub| Some(sub.backlog_messages),
     ),
     (
         "pulsar_subscription_delayed",
         "Delayed messages that are not yet due.",
-        |sub| sub.delayed_messages,
+        |sub| unless_zero(sub.delayed_messages),
     ),
     (
         "pulsar_subscription_back_log_no_delayed",
         "Backlog in messages, excluding delayed ones.",
-        |sub| sub.backlog_messages.saturating_sub(sub.delayed_messages),
+        |sub| Some(sub.backlog_messages.saturating_sub(sub.delayed_messages)),
     ),
     (
         "pulsar_subscription_last_acked_timestamp",
         "Time of the last ack, Unix milliseconds.",
-        |sub| sub.last.acked_unix_ms,
+        |sub| unless_zero(sub.last.acked_unix_ms),
     ),
     (
         "pulsar_subscription_last_consumed_timestamp",
         "Time of the last delivery, Unix milliseconds.",
-        |sub| sub.last.sent_unix_ms,
+        |sub| unless_zero(sub.last.sent_unix_ms),
     ),
     (
         "pulsar_subscription_last_consumed_flow_timestamp",
         "Time of the last permit grant, Unix milliseconds.",
-        |sub| sub.last.flow_unix_ms,
+        |sub| unless_zero(sub.last.flow_unix_ms),
     ),
     (
         "pulsar_subscription_last_mark_delete_advanced_timestamp",
         "Time the mark-delete position last advanced, Unix milliseconds.",
-        |sub| sub.mark_delete_unix_ms,
+        |sub| unless_zero(sub.mark_delete_unix_ms),
     ),
     (
         "pulsar_subscription_in_replay",
         "Entries awaiting redelivery.",
-        |sub| sub.replay_entries,
+        |sub| unless_zero(sub.replay_entries),
     ),
     (
         "pulsar_subscription_unacked_messages",
         "Messages delivered and not acked.",
-        |sub| sub.unacked_messages,
+        |sub| unless_zero(sub.unacked_messages),
     ),
     (
         "pulsar_subscription_blocked_on_unacked_messages",
         "1 if the unacked limit is reached.",
-        |sub| u64::from(sub.blocked),
+        |sub| unless_zero(u64::from(sub.blocked)),
     ),
     (
         "pulsar_subscription_consumers_count",
         "Consumers attached.",
-        |sub| sub.consumers.len() as u64,
+        |sub| Some(sub.consumers.len() as u64),
     ),
 ];
 
@@ -165,7 +174,7 @@ pub const SUBSCRIPTION_COUNTERS: [(&str, &str, SubscriptionSeries); 3] = [
         "pelton_subscription_wait_seconds_total",
         "Time spent waiting between dispatch passes, by reason.",
         |page, labels, sub| {
-            for (kind, ns) in sub.waited.iter() {
+            for (kind, ns) in sub.waited.iter().filter(|it| it.1 > 0) {
                 page.seconds(&[labels, &[("kind", kind)]].concat(), ns.into());
             }
         },
@@ -276,27 +285,30 @@ pub fn latencies(
     }
 }
 
+/// Returns the value of a consumer's gauge, unless it has no such series.
+pub type ConsumerGauge = Get<ConsumerStats, Option<f64>>;
+
 /// The name, help text and value of each gauge that has a series per consumer.
-pub const CONSUMER_FAMILIES: [(&str, &str, Get<ConsumerStats, f64>); 4] = [
+pub const CONSUMER_FAMILIES: [(&str, &str, ConsumerGauge); 4] = [
     (
         "pulsar_consumer_blocked_on_unacked_messages",
         "1 if the unacked limit is reached.",
-        |consumer| consumer.blocked.into(),
+        |consumer| unless_zero(consumer.blocked.into()),
     ),
     (
         "pulsar_consumer_unacked_messages",
         "Messages delivered and not acked.",
-        |consumer| consumer.unacked_messages as f64,
+        |consumer| Some(consumer.unacked_messages as f64),
     ),
     (
         "pulsar_consumer_available_permits",
         "Permits in messages; below zero is debt.",
-        |consumer| consumer.available_permits as f64,
+        |consumer| Some(consumer.available_permits as f64),
     ),
     (
         "pelton_consumer_avg_messages_per_entry",
-        "Moving average of messages per entry.",
-        |consumer| (consumer.avg_messages_per_entry + 0.5).floor(),
+        "Moving average of messages per entry, while it is above 1.",
+        |consumer| Some((consumer.avg_messages_per_entry + 0.5).floor()).filter(|&it| it > 1.0),
     ),
 ];
 
@@ -305,15 +317,18 @@ pub fn consumers(
     page: &mut Page,
     labels: &[(&str, &str)],
     sub: &SubscriptionStats,
-    gauge: impl Fn(&ConsumerStats) -> f64,
+    gauge: impl Fn(&ConsumerStats) -> Option<f64>,
 ) {
     for consumer in &sub.consumers {
+        let Some(value) = gauge(consumer) else {
+            continue;
+        };
         let number = consumer.id.slot.to_string();
         let own = [
             ("consumer_name", &*consumer.name),
             ("consumer_id", &*number),
         ];
-        page.decimal(&[labels, &own].concat(), gauge(consumer));
+        page.decimal(&[labels, &own].concat(), value);
     }
 }
 

@@ -20,7 +20,11 @@ impl RateLimits {
             withheld_messages,
             withheld_bytes,
         } = counts.unwrap_or_default();
+        let has_limit = ScopeKind::ALL.map(|kind| {
+            Unit::ALL.map(|unit| limits.is_some() && self.scope(id, kind).bucket(unit).is_on())
+        });
         crate::update!(Throttled {
+            has_limit,
             events,
             throttled_ns,
             withheld_messages,

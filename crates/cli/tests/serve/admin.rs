@@ -360,6 +360,7 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
     server.stop();
 
     let server = start(dir.path());
+    let (_, page) = server.http("GET", "/metrics", "");
     for path in &paths {
         assert_eq!(server.expect(200, "GET", path, ""), rate(50));
         server.expect(204, "DELETE", path, "");
@@ -369,12 +370,11 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
     let sub = &stats["subscriptions"]["a"];
     assert_eq!(sub["dispatchThrottledMsgs"], 0);
     assert_eq!(sub["dispatchThrottledBytesEventsByBrokerLimit"], 0);
-    let (_, page) = server.http("GET", "/metrics", "");
     for (name, more) in [
         ("pulsar_subscription_dispatch_throttled_msgs", ""),
         (
             "pulsar_subscription_dispatch_throttled_msg_events",
-            ",reason=\"topic\"",
+            ",reason=\"subscription\"",
         ),
         (
             "pelton_subscription_dispatch_throttled_seconds_total",

@@ -123,6 +123,26 @@ fn the_level_of_detail_comes_from_the_query_or_the_flag() {
 }
 
 #[test]
+fn an_idle_subscription_has_at_most_20_series_with_those_of_its_consumer() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 1);
+    client.flow(2, 10);
+    let id = client.receive_id();
+    client.ack(2, id);
+    wait_for(|| {
+        let stats = server.get(&format!("{TOPICS}/t/internalStats"));
+        let is_acked = stats["cursors"]["s"]["markDeletePosition"] == stats["lastConfirmedEntry"];
+        is_acked.then_some(()).ok_or("no ack")
+    });
+    // The first scrape reports rates of 0, as any does some time after the last message.
+    let (_, page) = server.http("GET", "/metrics", "");
+    let own = Vec::from_iter(page.lines().filter(|it| it.contains(",subscription=")));
+    assert!(own.len() <= 20, "{own:#?}");
+    let ack_rate = "pulsar_subscription_msg_ack_rate{";
+    assert!(own.iter().any(|it| it.starts_with(ack_rate)), "{own:#?}");
+}
+
+#[test]
 fn each_shard_has_storage_series() {
     let server = Server::start(&["--shards=2"]);
     let (_, page) = server.http("GET", "/metrics?detail=server", "");

@@ -27,20 +27,20 @@ const OF_SUBSCRIPTION: &str = "type activeConsumerName msgBacklog msgBacklogNoDe
     pelton/totalAvailablePermits pelton/deadLettered pelton/deadlineDropped pelton/damagedEntries
     pelton/readEpoch pelton/waitSeconds/key_blocked";
 
-/// Required metric families, as a prefix and its suffixes.
+/// Required metric families, as a prefix and its suffixes. Those with a `?` need have no series in the scene.
 const FAMILIES: [(&str, &str); 4] = [
     (
         "pulsar_subscription_",
-        "back_log back_log_no_delayed delayed unacked_messages in_replay consumers_count
-        blocked_on_unacked_messages msg_rate_out msg_throughput_out msg_rate_redeliver msg_ack_rate
-        msg_drop_rate msg_rate_expired last_acked_timestamp last_consumed_timestamp
-        last_consumed_flow_timestamp last_mark_delete_advanced_timestamp dispatch_throttled_msgs
+        "back_log back_log_no_delayed delayed? unacked_messages in_replay? consumers_count
+        blocked_on_unacked_messages? msg_rate_out? msg_throughput_out? msg_rate_redeliver? msg_ack_rate
+        msg_drop_rate? msg_rate_expired? last_acked_timestamp? last_consumed_timestamp
+        last_consumed_flow_timestamp last_mark_delete_advanced_timestamp? dispatch_throttled_msgs
         dispatch_throttled_bytes dispatch_throttled_msg_events dispatch_throttled_bytes_events",
     ),
     (
         "pulsar_consumer_",
-        "available_permits unacked_messages blocked_on_unacked_messages msg_rate_out
-        msg_throughput_out msg_rate_redeliver msg_ack_rate",
+        "available_permits unacked_messages blocked_on_unacked_messages? msg_rate_out?
+        msg_throughput_out? msg_rate_redeliver? msg_ack_rate?",
     ),
     (
         "pulsar_",
@@ -49,7 +49,7 @@ const FAMILIES: [(&str, &str); 4] = [
     ),
     (
         "pelton_",
-        "consumer_avg_messages_per_entry subscription_dispatch_throttled_seconds_total
+        "consumer_avg_messages_per_entry? subscription_dispatch_throttled_seconds_total
         subscription_wait_seconds_total dispatch_stage_seconds_sum dispatch_seconds_sum
         end_to_end_seconds_sum delayed_late_seconds_sum deadline_late_seconds_sum
         key_drain_seconds_sum failover_gap_seconds_sum plan_entries_sum plan_returned_entries_total
@@ -96,13 +96,16 @@ fn all_required_fields_and_metrics_are_present() {
     assert_eq!(consumer["address"], format!("/{}", client.peer()));
     assert_eq!(consumer["pelton"]["reasons"][0]["kind"], "no_permits");
 
+    let rate = r#"{"dispatchThrottlingRateInMsg":1000,"dispatchThrottlingRateInByte":1000}"#;
+    server.post(&format!("{PATH}/dispatchRate"), rate);
     let (_, page) = server.http("GET", "/metrics", "");
     for (prefix, names) in FAMILIES {
         for name in names.split_whitespace() {
-            assert!(
-                page.contains(&format!("\n{prefix}{name}{{")),
-                "{prefix}{name}"
-            );
+            let start = match name.strip_suffix('?') {
+                Some(name) => format!("\n# TYPE {prefix}{name} "),
+                None => format!("\n{prefix}{name}{{"),
+            };
+            assert!(page.contains(&start), "{prefix}{name}");
         }
     }
     assert!(page.contains("\npelton_plan_entries_sum{shard=\"0\"} 2\n"));

@@ -187,7 +187,8 @@ impl EngineMetrics {
         for (name, help, get) in SUBSCRIPTION_FAMILIES {
             page.family(name, Kind::Gauge, help);
             self.subscriptions()
-                .for_each(|(labels, sub)| page.number(&labels, get(sub)));
+                .filter_map(|(labels, sub)| Some((labels, get(sub)?)))
+                .for_each(|(labels, value)| page.number(&labels, value));
         }
         for (name, help, series) in SUBSCRIPTION_COUNTERS {
             page.family(name, Kind::Counter, help);

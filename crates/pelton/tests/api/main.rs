@@ -98,6 +98,7 @@ mod rig;
 mod select;
 mod send_forms;
 mod senders;
+mod series;
 mod shared_tail;
 mod shedding;
 mod shrink;

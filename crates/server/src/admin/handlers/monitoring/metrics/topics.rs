@@ -13,7 +13,7 @@ use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 use pelton_shard::exposition::{
     CONSUMER_FAMILIES, FAST_PATH_FAMILIES, FastPathSeries, JOB_FAMILIES, LATENCY_FAMILIES,
     OLDEST_ID_FAMILY, SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES, consumers,
-    jobs, latencies, oldest_id,
+    jobs, latencies, oldest_id, unless_zero,
 };
 
 use super::{Label, storage};
@@ -24,6 +24,9 @@ use crate::topic::TopicPath;
 
 /// The text that is collected before it is sent.
 const PART_BYTES: usize = 64 << 10;
+
+/// The one rate that a subscription also has while it is 0, which is how alerts find a stuck one.
+const ACK_RATE: &str = "pulsar_subscription_msg_ack_rate";
 
 type Get<T, V = u64> = fn(&T) -> V;
 type Labels<'a> = &'a [(&'a str, &'a str)];
@@ -225,7 +228,9 @@ impl Writer<'_> {
     async fn subscriptions(&mut self) -> io::Result<()> {
         for (name, help, get) in SUBSCRIPTION_FAMILIES {
             self.per_subscription((name, Kind::Gauge, help), |page, labels, _, sub| {
-                page.number(labels, get(sub));
+                if let Some(value) = get(sub) {
+                    page.number(labels, value);
+                }
             })
             .await?;
         }
@@ -233,7 +238,10 @@ impl Writer<'_> {
             let Some((name, what)) = family else { continue };
             let help = format!("{what} per second.");
             self.per_subscription((name, Kind::Gauge, &help), |page, labels, topic, sub| {
-                page.decimal(labels, topic.rate_of(sub, count));
+                let rate = topic.rate_of(sub, count);
+                if rate > 0.0 || name == ACK_RATE {
+                    page.decimal(labels, rate);
+                }
             })
             .await?;
         }
@@ -268,7 +276,7 @@ impl Writer<'_> {
         for (_, family, count) in CONSUMER_RATES {
             let Some((name, what)) = family else { continue };
             let rate = |topic: &Measured, sub: &SubscriptionStats, consumer: &ConsumerStats| {
-                topic.rate_of_consumer(sub, consumer, count)
+                unless_zero(topic.rate_of_consumer(sub, consumer, count))
             };
             self.per_consumer(name, &format!("{what} per second."), rate)
                 .await?;
@@ -320,7 +328,7 @@ impl Writer<'_> {
         &mut self,
         name: &'static str,
         help: &str,
-        gauge: impl Fn(&Measured, &SubscriptionStats, &ConsumerStats) -> f64,
+        gauge: impl Fn(&Measured, &SubscriptionStats, &ConsumerStats) -> Option<f64>,
     ) -> io::Result<()> {
         self.per_subscription((name, Kind::Gauge, help), |page, labels, topic, sub| {
             consumers(page, labels, sub, |it| gauge(topic, sub, it));

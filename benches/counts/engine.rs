@@ -91,6 +91,10 @@ impl Driven {
     /// Streams until the window of ids is full, so that each new one makes the shard forget another.
     fn streaming_with_ids() -> Driven {
         let mut driven = Driven::warm();
+        let (engine, driver) = (&driven.engine, &mut driven.driver);
+        let topic = driver.run_until(engine.topic("t").begin()).expect("opens");
+        let window = topic.begin_set_id_window(std::time::Duration::from_mins(10), 10_000);
+        driver.run_until(window).expect("it is within the limit");
         driven.stream_with_ids(0..50_000);
         driven
     }

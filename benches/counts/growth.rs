@@ -107,15 +107,13 @@ impl Scene {
             _ => 1,
         };
         let (engine, mut driver) = Engine::simulated(1)
+            .id_bytes(2 << 10)
             .open_with_shards(shards)
             .expect("opens");
         let topic = open_topic(&engine, &mut driver, "jobs", scale);
         if let Scale::Threads(_) = scale {
-            // With this window, the windows of the shard exceed its memory for ids.
-            let other = driver
-                .run_until(engine.topic("ids").durability(Durability::Memory).begin())
-                .expect("opens");
-            let window = other.begin_set_id_window(Duration::from_secs(60), 655_360);
+            // This window fills the room for ids, so the shard checks each one.
+            let window = topic.begin_set_id_window(Duration::from_secs(60), 60);
             driver.run_until(window).expect("it is within the limit");
         }
         let pools = match scale {

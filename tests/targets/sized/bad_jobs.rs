@@ -134,6 +134,7 @@ impl Round {
         let jobs = engine.topic("jobs").durability(durability).open().unwrap();
         (jobs.create_subscription("workers", InitialPosition::Earliest)).unwrap();
         (jobs.update_policy(|it| it.backlog_quota.limit_size = quota_bytes)).unwrap();
+        jobs.set_id_window(LONG, 10_000).unwrap();
         let (sender, sound) = (jobs.sender().open().unwrap(), self.left.load(Relaxed));
         let start = Instant::now();
         let restarts = thread::scope(|scope| {

@@ -15,6 +15,7 @@
 mod bad_jobs;
 mod entries;
 mod handles;
+mod ids;
 mod latency;
 mod lifecycle;
 mod records;
@@ -102,6 +103,7 @@ const GROWTH: &[Row] = &[
     row("subscriptions", &[400, 4_000], &[records::subscriptions]),
     row("compaction", KEYS, &[entries::compaction]),
     row("producer_names", &[5_000, 50_000], &[records::producer_names]),
+    row("ids", &[3_000_000], &[ids::few, ids::many, ids::restart]),
     row("small_engine", &[0], &[storage::small_engine]),
     row("connections", CLIENTS, &[|run| lifecycle::CONNECTIONS.run(run)]),
     row("producers", CLIENTS, &[|run| lifecycle::PRODUCERS.run(run)]),

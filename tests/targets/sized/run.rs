@@ -68,7 +68,7 @@ pub(super) fn await_idle() {
 }
 
 /// Counts all files, which the engine's counters do not.
-fn written_mib() -> f64 {
+pub(super) fn written_mib() -> f64 {
     let io = std::fs::read_to_string("/proc/self/io").unwrap();
     let bytes = io.lines().find_map(|it| it.strip_prefix("write_bytes: "));
     mib(bytes.unwrap().parse().unwrap())

@@ -202,11 +202,12 @@ pub struct DeadLetter {
     /// prefetched was not delivered. With 0, deliveries are not counted.
     ///
     /// With either limit, the engine searches for the job that has crashed the process. Delivery is
-    /// slower meanwhile, because each job is recorded on disk before it runs, and the other jobs of
-    /// all searching subscriptions wait while a suspect runs. That wait is at most 1 second at
-    /// first, and grows with further crashes to 1 hour, so a job that is slow to crash can take up
-    /// to three more crashes to find. The search covers up to 100,000 entries. While it lasts, a
-    /// consumer prefetches nothing until it receives, so its first `try_recv` finds nothing.
+    /// slower meanwhile, because each job is recorded on disk before it runs. Suspects run one at a
+    /// time, each for at most 1 second at first. If one takes longer, all run together until the
+    /// next crash, which raises that time to 15 seconds and then to 4 minutes. After that, a job is
+    /// no longer a suspect once it has run for an hour. So slow jobs can cost up to three more
+    /// crashes. The search covers up to 100,000 entries. While it lasts, a consumer prefetches
+    /// nothing until it receives, so its first `try_recv` finds nothing.
     pub max_deliveries: u32,
     /// The dead-letter topic, by default `<topic without -partition-N>-<subscription>-DLQ`. It is
     /// created with the source topic's durability.

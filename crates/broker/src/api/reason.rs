@@ -315,6 +315,8 @@ pub enum Why {
         /// The entry of this subscription that is running alone, if any.
         #[serde(serialize_with = "as_text")]
         suspect: Option<Position>,
+        /// The job that is running alone, if suspects of this subscription wait for it.
+        waits_for: Option<Box<SuspectJob>>,
     },
     /// A topic that the consumer forwards to does not take its output.
     #[non_exhaustive]
@@ -814,10 +816,14 @@ impl fmt::Display for Why {
                     named("consumer", consumer)
                 )
             }
-            Why::CrashRecovery { suspect: Some(at) } => {
+            Why::CrashRecovery {
+                waits_for: Some(job),
+                ..
+            } => write!(f, "suspects of a crash wait for {job}, which runs alone"),
+            Why::CrashRecovery { suspect: Some(at), .. } => {
                 write!(f, "entry {at} may have caused a crash, and runs alone")
             }
-            Why::CrashRecovery { suspect: None } => {
+            Why::CrashRecovery { .. } => {
                 f.write_str("after a crash, attempts are recorded before they are made")
             }
             Why::WorkersBusy {
@@ -958,6 +964,30 @@ fn with_key(hash: u16, key: &Option<String>) -> String {
         (Some(key), _) => format!("with key {key:?}"),
         (None, 0) => "without a key".to_owned(),
         (None, _) => format!("with key hash {hash}"),
+    }
+}
+
+/// A job that may have crashed the process. See [`Why::CrashRecovery`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SuspectJob {
+    /// Topic name.
+    pub topic: String,
+    /// Subscription name.
+    pub subscription: String,
+    /// The position of its entry.
+    #[serde(serialize_with = "as_text")]
+    pub position: Option<Position>,
+}
+
+impl fmt::Display for SuspectJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.position {
+            Some(at) => write!(f, "entry {at}")?,
+            None => f.write_str("an entry")?,
+        }
+        let (subscription, topic) = (&self.subscription, &self.topic);
+        write!(f, " of subscription {subscription:?} of topic {topic:?}")
     }
 }
 

@@ -34,7 +34,7 @@ pub use pelton_shard::broker::flow::{ScopeKind as LimitScope, Unit as LimitUnit}
 #[doc(inline)]
 pub use pelton_shard::broker::{
     CapScope, Explanation, FastPath, MemoryPart, Obstacle, PausedBy, Reason, ReceiveFallback,
-    SendFallback, SlowMessage, SubscriptionPath, Why,
+    SendFallback, SlowMessage, SubscriptionPath, SuspectJob, Why,
 };
 #[doc(inline)]
 pub use pelton_shard::metrics::Warning;

@@ -314,14 +314,14 @@ fn prefetched_jobs_use_no_attempts() {
 }
 
 #[test]
-fn a_suspect_that_is_kept_delays_the_others_only_briefly() {
+fn a_suspect_that_is_kept_delays_other_suspects_only_briefly() {
     let mut f = Fixture::new(Durability::Synced);
     f.limit_attempts(2, 0);
     drop(f.join(Shared, |it| it));
     let first = f.send("ab")[0];
     let mut f = f.after_kill();
     let mut consumer = f.join(Shared, |it| it);
-    f.next(&mut consumer).unwrap().keep();
+    (0..2).for_each(|_| f.next(&mut consumer).unwrap().keep());
     let mut f = f.after_kill();
     let mut consumer = f.join(Shared, |it| it);
     f.next(&mut consumer).unwrap().keep();

@@ -39,6 +39,7 @@ mod clock_steps;
 mod compaction;
 mod copy_before_ack;
 mod cpus;
+mod crash_search;
 mod credit;
 mod dead_letters;
 mod defaults;

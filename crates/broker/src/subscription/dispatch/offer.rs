@@ -268,7 +268,15 @@ impl Subscription {
         match self.clear_for_delivery(ordinal, cx) {
             Clearance::Free => Ok(None),
             Clearance::Recorded(entries) => Ok(Some(entries)),
-            Clearance::Wait => Err(OfferOutcome::Pending),
+            // Entries that passed the last chunk of a message would make its consumer drop the others.
+            Clearance::Excluded if chunk.is_none() => {
+                self.unlist(&cx.log, ordinal, self.cursor.state(ordinal));
+                self.per_entry.history.delay_suspect(ordinal);
+                self.await_redelivery(ordinal, cx);
+                pass.examine();
+                Err(OfferOutcome::Parked)
+            }
+            Clearance::Wait | Clearance::Excluded => Err(OfferOutcome::Pending),
             Clearance::Dead(reason) => {
                 self.dead_letter(ordinal, reason, cx);
                 Err(OfferOutcome::Parked)

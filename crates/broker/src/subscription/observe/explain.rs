@@ -262,8 +262,10 @@ impl Subscription {
         if let Some(timer) = self.timer_reasons(cx).next() {
             return Some(timer);
         }
-        if self.replay_entries() > 0 || pool.is_some_and(|it| it.queues.queued() > 0) {
-            return None; // They wait for their keys or chunk owners.
+        if self.replay_entries() + self.per_entry.history.delayed_entries() > 0
+            || pool.is_some_and(|it| it.queues.queued() > 0)
+        {
+            return None; // They wait for their keys, their chunk owners or the search after a crash.
         }
         let position = cx.log.position_before(self.slot(), ready_end);
         Some(

@@ -77,6 +77,10 @@ impl Subscription {
             Some(Why::ReadFailed { .. }) => Wait::ReadFailed,
             Some(Why::ReadMemoryFull { .. } | Why::MemoryFull { .. }) => Wait::ReadMemoryFull,
             _ if self.reads.unreadable_count() > 0 => Wait::ReadFailed,
+            // The suspects of a crash wait like retries, but have a reason of their own.
+            None if !has_replay && self.per_entry.history.delayed_entries() > 0 => {
+                Wait::RedeliveryDelay
+            }
             None => self.wait_for_consumer(cx),
             Some(_) if has_replay && !self.members.kind().is_single() => self.wait_for_consumer(cx),
             Some(Why::AwaitDurable { .. }) if cx.is_poisoned() => Wait::LogPoisoned,

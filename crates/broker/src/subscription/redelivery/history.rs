@@ -32,6 +32,11 @@ pub(crate) enum Return {
     Rewound,
 }
 
+/// Returns whether an entry was running at a crash, and is not recorded as one of several that run now.
+pub(super) fn is_suspect(attempts: Attempts) -> bool {
+    attempts.crashes > 0 && attempts.running != Running::InGroup
+}
+
 /// The history of entries that were returned.
 #[derive(Debug, Default)]
 pub(crate) struct Redeliveries {
@@ -311,7 +316,8 @@ impl Redeliveries {
 impl Redeliveries {
     #[inline]
     pub(crate) fn next_due_ns(&self) -> Option<u64> {
-        self.timers.as_ref()?.next_due_ns()
+        // Only suspects have the latest time, and they need no timer.
+        (self.timers.as_ref()?.next_due_ns()).filter(|&it| it < u64::MAX)
     }
 
     pub(crate) fn delayed_entries(&self) -> u64 {
@@ -327,7 +333,7 @@ impl Redeliveries {
     pub(crate) fn due_ms(&self, ordinal: u64, now: Now) -> Option<u64> {
         let due = self.records.get(ordinal)?.due;
         match (due, self.timers.as_ref()?.ns_of(due)) {
-            (Due::Never, _) => None,
+            (Due::Never | Due::Search, _) => None,
             (Due::WallMs(ms), due_ns) if due_ns <= now.mono_ns => Some(ms.min(now.wall_ms)),
             (_, due_ns) => Some(now.wall_ms_at(due_ns)),
         }
@@ -346,12 +352,26 @@ impl Redeliveries {
         now: Now,
     ) -> Option<Reason> {
         let timers = self.timers.as_ref()?;
+        let mut delayed = self.records.waiting(0..u64::MAX);
+        let (first, _) = delayed.find(|it| it.1 != Due::Search)?;
         let why = Why::RedeliveryDelay {
-            entries: timers.waiting(),
+            entries: timers.waiting() - self.waiting_suspects().count() as u64,
             next_due_unix_ms: now.wall_ms_at(timers.exact_next_due_ns(&self.records)?),
-            position: self.delayed().next().and_then(position_of),
+            position: position_of(first),
         };
         Some(now.reason(sent_ns.max(timers.since_ns()), why))
+    }
+
+    /// Gives the suspect of a crash a delay that ends only when it is [disarmed](Redeliveries::disarm).
+    pub(crate) fn delay_suspect(&mut self, ordinal: u64) {
+        self.records.change(ordinal, |it| it.due = Due::Search);
+    }
+
+    /// Returns the entries that wait with such a delay, in the order of the topic.
+    pub(super) fn waiting_suspects(&self) -> impl Iterator<Item = u64> {
+        let waits = |it: Record| it.is_waiting && it.due == Due::Search;
+        let crashed = self.records.crashed(0).map(|it| it.0);
+        crashed.filter(move |&it| self.records.get(it).is_some_and(waits))
     }
 
     /// Makes an entry wait for the delay in its history.
@@ -437,12 +457,12 @@ impl Redeliveries {
     }
 
     /// Returns whether an entry must not be delivered because of what was stored before a restart: it
-    /// has to wait for the rest of a delay, or to become a dead letter. A batch also waits for the dead letter
-    /// of its rejected messages.
+    /// has to wait for the rest of a delay, for its turn as a suspect, or to become a dead letter. A batch also
+    /// waits for the dead letter of its rejected messages.
     pub(crate) fn is_withheld(&self, ordinal: u64) -> bool {
-        (self.records.get(ordinal))
-            .is_some_and(|it| it.has_restored_delay || it.attempts.dead.is_some())
-            || self.has_leaving_part(ordinal)
+        (self.records.get(ordinal)).is_some_and(|it| {
+            it.has_restored_delay || it.attempts.dead.is_some() || is_suspect(it.attempts)
+        }) || self.has_leaving_part(ordinal)
     }
 
     #[inline]
@@ -493,7 +513,7 @@ impl Redeliveries {
     ) -> Option<Attempts> {
         let mut record = self.records.get(ordinal)?;
         let due_ms = match record.due {
-            Due::Never => 0,
+            Due::Never | Due::Search => 0,
             // `now.wall_ms` is rounded down, so one more millisecond keeps the delay from ending early
             // after a restart.
             Due::MonoNs(ns) => now.wall_ms_at(ns).saturating_add((ns > now.mono_ns).into()),

@@ -14,6 +14,8 @@ pub(super) enum Due {
     MonoNs(u64),
     /// The stored time of a delay from before a restart.
     WallMs(u64),
+    /// It is the suspect of a crash, and the search decides when it runs.
+    Search,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +39,7 @@ pub(super) struct Record {
 
 const IS_MONO: u8 = 1;
 const IS_WALL: u8 = 1 << 1;
+const IS_SEARCH: u8 = IS_MONO | IS_WALL;
 const HAS_KEY_HASH: u8 = 1 << 2;
 const IS_WAITING: u8 = 1 << 3;
 const IS_RETRY: u8 = 1 << 4;
@@ -66,6 +69,7 @@ impl Packed {
             Due::Never => (0, 0),
             Due::MonoNs(ns) => (ns, IS_MONO),
             Due::WallMs(ms) => (ms, IS_WALL),
+            Due::Search => (0, IS_SEARCH),
         };
         let flag = |flag: u8, is_set: bool| flag * u8::from(is_set);
         let mut packed = Packed {
@@ -106,7 +110,8 @@ impl Packed {
         match self.flags & (IS_MONO | IS_WALL) {
             0 => Due::Never,
             IS_MONO => Due::MonoNs(self.due),
-            _ => Due::WallMs(self.due),
+            IS_WALL => Due::WallMs(self.due),
+            _ => Due::Search,
         }
     }
 }

@@ -65,6 +65,7 @@ impl Subscription {
             }
             if attempts.crashes > 0 {
                 suspects_end = suspects_end.max(Some(ordinal + 1));
+                cx.isolation.add_suspect(attempts.crashes);
             } else if running != Running::Unrecorded {
                 // The previous run was shut down during its search.
                 suspects_end.get_or_insert(0);

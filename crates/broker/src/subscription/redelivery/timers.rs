@@ -83,6 +83,7 @@ impl Timers {
         match due {
             Due::Never => 0,
             Due::MonoNs(ns) => ns,
+            Due::Search => u64::MAX,
             Due::WallMs(ms) => {
                 let left_ms = ms.saturating_sub(self.restored.wall_ms);
                 (self.restored.mono_ns).saturating_add(left_ms.saturating_mul(NS_PER_MS))

@@ -6,10 +6,12 @@
 //!
 //! 1. The backlog is delivered in small groups, only to consumers that are waiting. Each group is
 //!    recorded as running first. After another crash, the unacked entries of those groups are *suspects*.
-//! 2. A suspect is recorded and delivered alone. Only a crash during that counts as a failed attempt.
+//! 2. A suspect is recorded and delivered *alone*, which means that no other suspect of the engine runs. Only
+//!    a crash during that counts as a failed attempt.
 //!
-//! A suspect may also hang, or the program may want more entries before it acks. So the others wait only
-//! for a limited time, which grows with each crash until it covers a slow job.
+//! The other suspects wait like retries in backoff, so they hold up only the entries that must follow them.
+//! A suspect may also hang, or the program may want more entries before it acks. So they wait only for a
+//! limited time, which grows with each crash until it covers a slow job.
 //!
 //! [`Search`] makes the decisions. This module gives it the facts, and stores its records.
 
@@ -17,9 +19,9 @@ mod search;
 
 use pelton_storage::{Running, Ticket};
 
-use self::search::{Search, Step, Suspect};
+use self::search::{SHARE_MAX, Search, Step, Suspect};
 use super::replay::Replay;
-use crate::api::{Reason, Why};
+use crate::api::{Reason, SuspectJob, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
@@ -55,10 +57,12 @@ enum Written {
 pub(crate) enum Clearance {
     /// Probation does not concern the entry.
     Free,
-    /// A run of up to this many entries is recorded.
+    /// A run of up to this many entries may go, after which its consumer has to ask for more.
     Recorded(u32),
     /// A commit, an ack or a timer schedules the next pass.
     Wait,
+    /// The entry is a suspect, and has to wait for another one.
+    Excluded,
     /// The entry has crashed the process too often.
     Dead(DeadReason),
 }
@@ -94,7 +98,7 @@ impl Probation {
         self.on_stored();
     }
 
-    /// A trial that has ended keeps all other subscriptions waiting until its last record is stored.
+    /// A trial that has ended keeps all other suspects waiting until its last record is stored.
     fn on_stored(&mut self) {
         self.written = Written::Stored;
         self.search.on_stored();
@@ -112,7 +116,8 @@ impl Probation {
     /// Returns whether an entry that waits for its delivery may be the cause of a crash, given the
     /// `first` of those. An entry that is held or delayed keeps the probation, but holds up no other.
     pub(crate) fn is_searching(&self, first: u64) -> bool {
-        !self.is_suspended && self.search.continues_from(first)
+        !self.is_suspended
+            && (self.search.continues_from(first) || self.search.has_waiting_suspects())
     }
 
     /// Returns whether a consumer has to ask for more after a run of `entries`, because it has got its
@@ -128,7 +133,9 @@ impl Probation {
         let waits = self.is_searching(first)
             || self.next_deadline_ns().is_some()
             || cx.scheduler.awaiting_commit.contains(&info.id);
-        waits.then(|| cx.now.reason(self.since_ns, Why::CrashRecovery { suspect }))
+        let holder = (cx.isolation.holder()).filter(|_| self.search.has_waiting_suspects());
+        let waits_for = holder.map(|it| Box::new(SuspectJob::clone(&it)));
+        waits.then(|| (cx.now).reason(self.since_ns, Why::CrashRecovery { suspect, waits_for }))
     }
 
     /// Returns whether the last record would survive a crash. If not, its commit schedules a pass.
@@ -209,6 +216,18 @@ impl Subscription {
             self.store_running(&mut probation, &[record.ordinal], record.running, cx);
         }
         probation.poll_commit(&self.info, cx);
+        let count = match probation.is_suspended {
+            true if probation.search.has_waiting_suspects() => usize::MAX,
+            _ => probation.search.suspects_to_release(&cx.isolation),
+        };
+        for ordinal in Vec::from_iter(self.per_entry.history.waiting_suspects().take(count)) {
+            self.per_entry.history.disarm(ordinal);
+            self.queue_replay(&cx.log, ordinal);
+        }
+        if probation.search.has_waiting_suspects() {
+            let has_any = self.per_entry.history.waiting_suspects().next().is_some();
+            (probation.search).set_suspects_waiting(has_any, cx.now.mono_ns);
+        }
         // Consumers that need no clearance have nothing written for them, but their acks do as well.
         let done = cx.log.done_through(self.info.topic.durability);
         if probation.written == Written::Nothing
@@ -263,7 +282,12 @@ impl Subscription {
             let consumers = self.members.attached(cx);
             let limits = consumers.filter_map(|it| it.attempt_limits(&self.policy));
             let limits = limits.max_by_key(|it| it.max_deliveries);
-            match (probation.search).step(entry, limits, &cx.isolation, cx.now.mono_ns) {
+            let job = || SuspectJob {
+                topic: self.info.topic.name.to_string(),
+                subscription: self.info.name.to_string(),
+                position: cx.log.position(self.slot(), ordinal),
+            };
+            match (probation.search).step(entry, limits, (&cx.isolation, job), cx.now.mono_ns) {
                 Step::Free if probation.written == Written::Nothing => {
                     // A run that writes nothing leaves the end of the previous run in place, so its
                     // crash would pass for a clean shutdown.
@@ -271,6 +295,10 @@ impl Subscription {
                     let ticket = can_record.then(|| cx.log.sync_soon(self.slot()));
                     probation.written = Written::Pending(ticket.unwrap_or_default());
                     cx.log.commit_soon();
+                }
+                // A suspect must start when it is delivered, and so must not follow prefetched entries.
+                Step::Free if probation.has_trial() || probation.search.has_waiting_suspects() => {
+                    break Clearance::Recorded(SHARE_MAX as u32);
                 }
                 Step::Free => break Clearance::Free,
                 Step::Deliver(most) => {
@@ -280,7 +308,7 @@ impl Subscription {
                     let later = later.into_iter().take_while(is_in_group);
                     break Clearance::Recorded(1 + later.count() as u32);
                 }
-                Step::Wait => break Clearance::Wait,
+                Step::Excluded => break Clearance::Excluded,
                 Step::Dead(reason) => break Clearance::Dead(reason),
                 Step::Store(record) => {
                     self.store_running(&mut probation, &[record.ordinal], record.running, cx)
@@ -300,16 +328,13 @@ impl Subscription {
         let workers = self.ports().len() as u64 + self.pools.extra_waiters();
         let pace = (workers, busy_ns.max().unwrap_or(0));
         let followers = |count| self.selector.followers(first, count);
-        let group = probation
-            .search
-            .next_group(first, pace, followers, |search, at| {
-                let attempts = self.per_entry.history.attempts(at);
-                matches!(self.cursor.state(at), State::Unread | State::Replay)
-                    && attempts.running == Running::Unrecorded
-                    && !search.is_suspect(attempts)
-                    && !self.per_entry.history.is_withheld(at)
-                    && !self.timings().is_early(at, cx)
-            });
+        let group = probation.search.next_group(first, pace, followers, |at| {
+            let attempts = self.per_entry.history.attempts(at);
+            matches!(self.cursor.state(at), State::Unread | State::Replay)
+                && attempts.running == Running::Unrecorded
+                && !self.per_entry.history.is_withheld(at)
+                && !self.timings().is_early(at, cx)
+        });
         self.store_running(probation, &group, Running::InGroup, cx);
     }
 }
@@ -329,7 +354,7 @@ mod tests {
             ..Attempts::default()
         };
         for _ in 0..2 {
-            search.step((3, suspect), None, &isolation, 0);
+            search.step((3, suspect), None, (&isolation, SuspectJob::default), 0);
         }
         assert!(search.update(Suspect::Gone, 1).is_some() && isolation.is_taken());
         let mut probation = Probation {

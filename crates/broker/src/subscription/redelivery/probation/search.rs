@@ -8,9 +8,10 @@
 
 use pelton_storage::{Attempts, Running};
 
-use crate::api::Limits;
+use crate::api::{Limits, SuspectJob};
 use crate::dead_letter::DeadReason;
 use crate::isolation::{Isolated, Isolation};
+use crate::subscription::redelivery::history::is_suspect;
 
 /// The most entries that are delivered in groups. The cause of a crash follows only entries that were
 /// prefetched or whose acks were lost, so a long backlog need not be slow to its end.
@@ -19,20 +20,19 @@ const GROUPED_MAX: u64 = 100_000;
 /// A group has one entry for each consumer at first. That share doubles while the consumers get through
 /// theirs within `QUICK_SHARE_NS`, and halves otherwise. So quick jobs share a commit, and the entries
 /// that another crash makes suspects take little time to run one by one.
-const SHARE_MAX: u64 = 256;
+pub(super) const SHARE_MAX: u64 = 256;
 const GROUP_ENTRIES_MAX: u64 = 4_096;
 const QUICK_SHARE_NS: u64 = 25_000_000;
 
-/// How long a suspect runs alone, after one, two, three and more crashes.
+/// How long a suspect runs alone, after one, two, three and more crashes of any suspect. If its own crashes
+/// counted, slow jobs that are new suspects after each crash could end every search early.
 const ALONE_SECONDS: [u64; 4] = [1, 15, 240, 3_600];
-
-/// After this many suspects have outlasted that time, the others are delivered in groups.
-const OVERRUNS_MAX: u8 = 3;
 
 /// A single crash never makes a dead letter, since the process may have been killed from outside.
 const LONE_CRASHES_MIN: u16 = 2;
 
-/// How often a subscription checks whether the suspect of another has finished.
+/// How often a subscription whose suspects wait checks whether the one that runs has finished. That may be on
+/// another shard, and nothing signals its end.
 const RETRY_NS: u64 = 5_000_000;
 
 #[derive(Debug)]
@@ -45,7 +45,8 @@ pub(super) struct Search {
     suspects_end: u64,
     /// The entries of a group for each consumer, or 0 before the first group.
     share: u64,
-    overruns: u8,
+    /// Present while suspects wait for their turn.
+    retry_ns: Option<u64>,
     state: State,
 }
 
@@ -54,9 +55,6 @@ enum State {
     /// No suspect is being tried.
     #[default]
     Idle,
-    /// Another subscription is trying a suspect. That may be on another shard, and nothing signals its
-    /// end, so this one looks again at the given time.
-    Excluded(u64),
     /// The log is storing that the suspect runs alone.
     Recording(Trial),
     Running(Trial),
@@ -70,7 +68,9 @@ enum State {
 struct Trial {
     ordinal: u64,
     until_ns: u64,
-    _isolated: Isolated,
+    /// Whether it has the longest time.
+    is_final: bool,
+    isolated: Isolated,
 }
 
 /// Where the suspect of the current trial is.
@@ -97,7 +97,8 @@ pub(super) enum Step {
     Free,
     /// Deliver a run of up to this many entries that are recorded as running.
     Deliver(u64),
-    Wait,
+    /// It is a suspect, and another one is running.
+    Excluded,
     /// It has crashed the process too often.
     Dead(DeadReason),
     /// Store this, and ask again once that is done.
@@ -124,7 +125,7 @@ impl Search {
             grouped_left: 0,
             suspects_end: 0,
             share: 0,
-            overruns: 0,
+            retry_ns: None,
             state: State::Idle,
         }
     }
@@ -141,7 +142,7 @@ impl Search {
     /// Returns the entry that is being tried.
     pub(super) fn suspect(&self) -> Option<u64> {
         match &self.state {
-            State::Idle | State::Excluded(_) => None,
+            State::Idle => None,
             State::Recording(it) | State::Running(it) | State::Clearing(it) => Some(it.ordinal),
         }
     }
@@ -149,10 +150,29 @@ impl Search {
     /// Returns when [`Search::update`] has to be called, even if nothing happens.
     pub(super) fn next_deadline_ns(&self) -> Option<u64> {
         match &self.state {
-            State::Idle | State::Clearing(_) => None,
-            State::Excluded(retry_ns) => Some(*retry_ns),
+            State::Idle => self.retry_ns,
+            // The end of its own trial causes a pass.
+            State::Clearing(_) => None,
             State::Recording(it) | State::Running(it) => Some(it.until_ns),
         }
+    }
+
+    pub(super) fn has_waiting_suspects(&self) -> bool {
+        self.retry_ns.is_some()
+    }
+
+    /// Returns how many of the suspects that wait may ask for their turn again.
+    pub(super) fn suspects_to_release(&self, isolation: &Isolation) -> usize {
+        match self.retry_ns {
+            None => 0,
+            Some(_) if isolation.is_given_up() => usize::MAX,
+            Some(_) => usize::from(!isolation.is_taken()),
+        }
+    }
+
+    pub(super) fn set_suspects_waiting(&mut self, has_any: bool, now_ns: u64) {
+        let planned = self.retry_ns.filter(|&it| it > now_ns);
+        self.retry_ns = has_any.then(|| planned.unwrap_or(now_ns + RETRY_NS));
     }
 
     /// Returns how many entries a consumer gets before it has to ask for more.
@@ -160,27 +180,21 @@ impl Search {
         self.share.max(1)
     }
 
-    pub(super) fn is_suspect(&self, attempts: Attempts) -> bool {
-        attempts.crashes > 0 && attempts.running != Running::InGroup && self.overruns < OVERRUNS_MAX
-    }
-
     /// Ends the trial if its suspect no longer runs alone, and returns what has to be stored for that.
     pub(super) fn update(&mut self, suspect: Suspect, now_ns: u64) -> Option<Record> {
-        match (&self.state, suspect) {
+        match (&mut self.state, suspect) {
             (State::Idle | State::Clearing(_), _) => None,
-            (State::Excluded(_), _) => {
-                self.state = State::Idle;
-                None
-            }
             (State::Recording(it), Suspect::Deliverable) | (State::Running(it), Suspect::Held)
                 if now_ns < it.until_ns =>
             {
                 None
             }
-            // The suspect hangs, or the program wants more entries before it acks. The others go on, so
-            // from now on it is only one of several entries that may be running.
-            (State::Running(_), Suspect::Held) => {
-                self.overruns += 1;
+            // The suspect hangs, or the program wants more entries before it acks. The other suspects go on,
+            // but none could run alone beside it. Only after the longest time is it taken to be sound.
+            (State::Running(trial), Suspect::Held) => {
+                if !trial.is_final {
+                    trial.isolated.give_up();
+                }
                 self.end_trial(Running::InGroup)
             }
             _ => self.end_trial(Running::Unrecorded),
@@ -217,26 +231,22 @@ impl Search {
         &mut self,
         (ordinal, attempts): (u64, Attempts),
         limits: Option<Limits>,
-        isolation: &Isolation,
+        (isolation, job): (&Isolation, impl FnOnce() -> SuspectJob),
         now_ns: u64,
     ) -> Step {
-        let level = usize::from(attempts.crashes).clamp(1, ALONE_SECONDS.len());
+        let level = usize::from(isolation.crashes_max()).clamp(1, ALONE_SECONDS.len());
         let until_ns = now_ns + ALONE_SECONDS[level - 1] * 1_000_000_000;
         match std::mem::take(&mut self.state) {
-            State::Idle | State::Excluded(_) | State::Clearing(_) => {}
-            // A suspect is running, and must be the only entry that does.
-            running @ State::Running(_) => {
-                self.state = running;
-                return Step::Wait;
-            }
+            State::Idle | State::Clearing(_) => {}
+            running @ State::Running(_) => self.state = running,
             // The suspect's record is stored. Its time alone starts now.
             State::Recording(trial) if trial.ordinal == ordinal => {
                 self.state = State::Running(Trial { until_ns, ..trial });
                 return Step::Deliver(1);
             }
             // Dispatch has chosen another entry, such as a redelivery that became due during the commit.
-            // If that had to wait, every pass would stop at it and never reach the suspect. So the trial is
-            // called off, and starts again when the suspect is next.
+            // The log must not say that the suspect runs while it waits behind that. So the trial is called
+            // off, and starts again when the suspect is next.
             State::Recording(trial) => {
                 let (ordinal, running) = (trial.ordinal, Running::Unrecorded);
                 self.state = State::Clearing(trial);
@@ -246,23 +256,23 @@ impl Search {
         if let Some(reason) = limits.and_then(|it| exceeded_limit(attempts, it)) {
             return Step::Dead(reason);
         }
-        if self.is_suspect(attempts)
-            && let Some(_isolated) = isolation.try_take()
+        if is_suspect(attempts)
+            && let Some(isolated) = isolation.try_take(job)
         {
             self.state = State::Recording(Trial {
                 ordinal,
                 until_ns,
-                _isolated,
+                is_final: level == ALONE_SECONDS.len(),
+                isolated,
             });
             let running = Running::Alone;
             Step::Store(Record { ordinal, running })
-        } else if self.is_suspect(attempts) || isolation.is_taken() {
-            // The other subscription's suspect would be blamed if this entry crashed the process.
-            self.state = State::Excluded(now_ns + RETRY_NS);
-            Step::Wait
+        } else if is_suspect(attempts) && !isolation.is_given_up() {
+            self.set_suspects_waiting(true, now_ns);
+            Step::Excluded
         } else if attempts.running == Running::InGroup {
             Step::Deliver(self.share())
-        } else if self.groups_from(ordinal) {
+        } else if is_suspect(attempts) || self.groups_from(ordinal) {
             Step::StoreGroup
         } else {
             Step::Free
@@ -277,7 +287,7 @@ impl Search {
         first: u64,
         (consumers, busy_ns): (u64, u64),
         followers: impl FnOnce(u64) -> Vec<u64>,
-        may_join: impl Fn(&Search, u64) -> bool,
+        may_join: impl Fn(u64) -> bool,
     ) -> Vec<u64> {
         let share = match busy_ns < QUICK_SHARE_NS {
             true => self.share * 2,
@@ -286,7 +296,7 @@ impl Search {
         let consumers = consumers.max(1);
         self.share = (share.min(GROUP_ENTRIES_MAX / consumers)).clamp(1, SHARE_MAX);
         let later = followers(self.share * consumers - 1).into_iter();
-        let later = later.filter(|&it| it < self.end && may_join(self, it));
+        let later = later.filter(|&it| it < self.end && may_join(it));
         let group = Vec::from_iter(std::iter::once(first).chain(later));
         self.grouped_left = self.grouped_left.saturating_sub(group.len() as u64);
         group
@@ -325,7 +335,14 @@ mod tests {
 
     /// Starts the trial of a suspect at time 0.
     fn try_suspect(search: &mut Search, ordinal: u64, isolation: &Isolation) {
-        let mut step = || search.step((ordinal, crashed(1)), None, isolation, 0);
+        let mut step = || {
+            search.step(
+                (ordinal, crashed(1)),
+                None,
+                (isolation, SuspectJob::default),
+                0,
+            )
+        };
         assert_eq!(
             [step(), step()],
             [store(ordinal, Running::Alone), Step::Deliver(1)]
@@ -335,7 +352,12 @@ mod tests {
     #[test]
     fn only_entries_from_before_the_crash_are_recorded() {
         let step = |search: &mut Search, ordinal| {
-            search.step((ordinal, crashed(0)), None, &Isolation::default(), 0)
+            search.step(
+                (ordinal, crashed(0)),
+                None,
+                (&Isolation::default(), SuspectJob::default),
+                0,
+            )
         };
         let mut search = Search::after_crash(10, 0);
         assert_eq!(step(&mut search, 9), Step::StoreGroup);
@@ -349,7 +371,7 @@ mod tests {
         let mut search = Search::after_crash(u64::MAX, 0);
         let mut size = |busy_ns| {
             search
-                .next_group(0, (2, busy_ns), |n| Vec::from_iter(1..=n), |_, _| true)
+                .next_group(0, (2, busy_ns), |n| Vec::from_iter(1..=n), |_| true)
                 .len()
         };
         let quick = Vec::from_iter((0..10).map(|_| size(0)));
@@ -361,55 +383,77 @@ mod tests {
     fn groups_end_after_their_limit_and_suspects_are_still_tried() {
         let (mut search, isolation) = (Search::after_crash(1 << 30, 1 << 20), Isolation::default());
         let mut first = 0;
-        while search.step((first, crashed(0)), None, &isolation, 0) == Step::StoreGroup {
+        while search.step(
+            (first, crashed(0)),
+            None,
+            (&isolation, SuspectJob::default),
+            0,
+        ) == Step::StoreGroup
+        {
             let followers = |n| Vec::from_iter(first + 1..=first + n);
-            first += search
-                .next_group(first, (1, 0), followers, |_, _| true)
-                .len() as u64;
+            first += search.next_group(first, (1, 0), followers, |_| true).len() as u64;
         }
         assert!((GROUPED_MAX..GROUPED_MAX + SHARE_MAX).contains(&first));
         assert!(search.continues_from(first) && !search.continues_from(1 << 20));
         try_suspect(&mut search, (1 << 20) - 1, &isolation);
     }
 
+    fn ask(search: &mut Search, (ordinal, crashes): (u64, u16), isolation: &Isolation) -> Step {
+        search.step(
+            (ordinal, crashed(crashes)),
+            None,
+            (isolation, SuspectJob::default),
+            0,
+        )
+    }
+
     #[test]
-    fn a_suspect_excludes_all_others_until_its_end_is_stored() {
+    fn a_suspect_excludes_only_other_suspects_until_its_end_is_stored() {
         let isolation = Isolation::default();
-        let (mut search, mut other) = (Search::after_crash(9, 4), Search::after_crash(9, 0));
-        let mut other_step = || other.step((0, crashed(0)), None, &isolation, 0);
+        let (mut search, mut other) = (Search::after_crash(9, 5), Search::after_crash(9, 5));
         try_suspect(&mut search, 3, &isolation);
         assert_eq!(search.update(Suspect::Held, SECOND - 1), None);
-        assert_eq!(
-            search.step((4, crashed(0)), None, &isolation, 0),
-            Step::Wait
-        );
+        for it in [&mut search, &mut other] {
+            let steps = [(4, 1), (5, 0), (9, 0)].map(|entry| ask(it, entry, &isolation));
+            assert_eq!(steps, [Step::Excluded, Step::StoreGroup, Step::Free]);
+        }
         let ended = search.update(Suspect::Gone, 1).map(Step::Store);
         assert_eq!(ended, Some(store(3, Running::Unrecorded)));
-        assert_eq!(other_step(), Step::Wait);
+        assert_eq!(other.suspects_to_release(&isolation), 0);
         search.on_stored();
-        assert_eq!(other_step(), Step::StoreGroup);
+        assert_eq!(other.suspects_to_release(&isolation), 1);
+        try_suspect(&mut other, 4, &isolation);
     }
 
     #[test]
     fn a_trial_is_called_off_if_another_entry_is_chosen() {
         let (mut search, isolation) = (Search::after_crash(9, 4), Isolation::default());
-        let mut step =
-            |ordinal, crashes| search.step((ordinal, crashed(crashes)), None, &isolation, 0);
+        let mut step = |ordinal, crashes| {
+            search.step(
+                (ordinal, crashed(crashes)),
+                None,
+                (&isolation, SuspectJob::default),
+                0,
+            )
+        };
         assert_eq!(step(3, 1), store(3, Running::Alone));
         assert_eq!(step(2, 0), store(3, Running::Unrecorded));
         assert_eq!(step(2, 0), Step::StoreGroup);
     }
 
     #[test]
-    fn after_three_slow_suspects_the_others_run_in_groups() {
-        let (mut search, isolation) = (Search::after_crash(9, 9), Isolation::default());
-        for ordinal in 0..3 {
-            try_suspect(&mut search, ordinal, &isolation);
-            let ended = search.update(Suspect::Held, SECOND).map(Step::Store);
-            assert_eq!(ended, Some(store(ordinal, Running::InGroup)));
+    fn no_suspect_is_alone_beside_a_slow_one_unless_that_has_had_the_longest_time() {
+        for (crashes, next) in [(3, Step::StoreGroup), (4, store(1, Running::Alone))] {
+            let (mut search, isolation) = (Search::after_crash(9, 9), Isolation::default());
+            isolation.add_suspect(crashes);
+            try_suspect(&mut search, 0, &isolation);
+            let until_ns = ALONE_SECONDS[usize::from(crashes) - 1] * SECOND;
+            assert_eq!(search.update(Suspect::Held, until_ns - 1), None);
+            let ended = search.update(Suspect::Held, until_ns).map(Step::Store);
+            assert_eq!(ended, Some(store(0, Running::InGroup)));
+            search.on_stored();
+            assert_eq!(ask(&mut search, (1, 1), &isolation), next);
         }
-        let step = search.step((3, crashed(1)), None, &isolation, 0);
-        assert_eq!(step, Step::StoreGroup);
     }
 
     #[test]
@@ -421,7 +465,12 @@ mod tests {
                 deliveries: lone_crashes.into(),
                 ..crashed(lone_crashes + 1)
             };
-            Search::after_crash(1, 1).step((0, attempts), Some(limits), &Isolation::default(), 0)
+            Search::after_crash(1, 1).step(
+                (0, attempts),
+                Some(limits),
+                (&Isolation::default(), SuspectJob::default),
+                0,
+            )
         };
         assert_eq!(step(1), store(0, Running::Alone));
         assert_eq!(step(2), Step::Dead(DeadReason::MaxDeliveries));

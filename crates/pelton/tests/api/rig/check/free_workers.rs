@@ -16,8 +16,8 @@ pub(super) struct FreeWorkers;
 
 fn is_cause(why: &Why, history: &History<'_>) -> bool {
     match why {
-        // A suspect of a crash runs alone.
-        Why::CrashRecovery { suspect, .. } => suspect.is_some() || !history.plan.is_exact,
+        // A suspect of a crash waits while another runs.
+        Why::CrashRecovery { waits_for, .. } => waits_for.is_some() || !history.plan.is_exact,
         _ if history.plan.is_exact => false,
         // `Rates` checks this one.
         Why::RateLimited { .. } => true,

@@ -76,7 +76,8 @@ impl Order {
             }
         }
         // A delayed entry joins the order when it is due, and a suspect of a crash waits its turn.
-        let is_exempt = joins_late || (history.crashes > 0 && plan.kind == Shared);
+        let is_unordered = plan.kind == Shared || (by.is_pool && plan.key_concurrency > 1);
+        let is_exempt = joins_late || (history.crashes > 0 && is_unordered);
         // A consumer can still receive what was evicted from its window, after its key has moved on.
         let may_be_late = !by.is_pool
             && plan.members > 1

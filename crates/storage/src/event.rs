@@ -20,6 +20,18 @@ pub struct Appended {
     pub ticket: Ticket,
 }
 
+impl Appended {
+    /// Describes an entry of a memory topic, which needs no commit.
+    #[inline(always)]
+    pub(crate) fn unstored((ordinal, position): (u64, Position)) -> Appended {
+        Appended {
+            ordinal,
+            position,
+            ticket: Ticket(0),
+        }
+    }
+}
+
 /// The reason an append was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {

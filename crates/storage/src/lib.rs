@@ -13,6 +13,7 @@
 //! | `salvage` | finds the intact entries and records of a damaged log |
 //! | `recovery` | scans segments, tells a torn tail from damage and rebuilds state |
 //! | `store` | the durable half of a log; routes disk completions |
+//! | `line` | the order in which appends get room that they had to wait for |
 //! | `collect`, `links` | writes and merges packs; adopts the packs of a moved topic |
 //! | `write` | group commit, sync tracking, rolls and checkpoints |
 //! | `read` | read planning, verification and retries |
@@ -43,6 +44,7 @@ mod entry;
 mod event;
 pub mod fake;
 mod format;
+mod line;
 mod links;
 mod log;
 mod op;

@@ -4,6 +4,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::cache::pool::{CLASSES, class_bytes, class_charge};
+use crate::entry::NewEntry;
+use crate::event::Refused;
+use crate::format::entry::PAYLOAD_BYTES_MAX;
 use crate::format::gate::FormatGate;
 use crate::page::{HugePages, PAGE_BYTES};
 
@@ -162,6 +165,19 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Refuses a new entry that is too large. One that is stored already has passed the limit of its time.
+    #[inline(always)]
+    pub(crate) fn check_size(&self, entry: &NewEntry<'_>) -> Result<(), Refused> {
+        let bytes_max = self.entry_bytes_max as usize;
+        // Properties are the engine's own, so they must not make an accepted body too large.
+        if entry.payload_bytes() > bytes_max
+            && (entry.body.len() > bytes_max || entry.payload_bytes() > PAYLOAD_BYTES_MAX)
+        {
+            return Err(Refused::TooLarge);
+        }
+        Ok(())
+    }
+
     /// Returns the largest payload whose buffer fits `memory_backlog_bytes`.
     #[must_use]
     pub fn memory_entry_bytes_max(&self) -> usize {

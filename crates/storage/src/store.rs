@@ -7,6 +7,7 @@ use crate::entry::{Durability, NewEntry, Ticket, TopicSlot};
 use crate::event::{Appended, Events, Fetch, LogEvent, Refused};
 use crate::format::builder::CursorKey;
 use crate::format::{BLOCK_HEADER_BYTES, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES};
+use crate::line::{Line, Source};
 use crate::links::Links;
 use crate::op::{DiskDone, DiskError, DiskOp, Execute, SegmentId};
 use crate::options::Options;
@@ -57,12 +58,7 @@ struct Admission {
     /// The log space that is reserved for what producers can append to the tails of durable topics.
     tail_bytes: u64,
     are_tails_suspended: bool,
-    /// The size of the last append that was refused with `NoMemory`.
-    starved_bytes: u64,
-    /// The room that [`Store::claim_room`] has asked for, or 0.
-    claimed_bytes: u64,
-    /// Whether appends wait until there is that much room.
-    is_draining: bool,
+    line: Line,
 }
 
 impl Admission {
@@ -83,7 +79,7 @@ impl Admission {
         // segment holds all that can be accepted before the next flush.
         let turn_bytes = (self.waiting_bytes_max + self.tail_bytes_max(allocator)) as usize;
         self.block_bytes_max = match self.is_on_last_segment {
-            _ if self.is_draining || self.is_near_margin || allocator.is_full() => 0,
+            _ if self.line.is_enforced() || self.is_near_margin || allocator.is_full() => 0,
             false => block_bytes_max(size.current()),
             true if writer.has_room_for(turn_bytes, allocator, segments) => {
                 self.waiting_bytes_max as usize
@@ -101,13 +97,24 @@ impl Admission {
         }
     }
 
+    /// Returns whether `bytes` may be added to those that wait for their commit.
+    #[inline(always)]
+    fn has_room(&self, bytes: u64, waiting_bytes: u64) -> bool {
+        waiting_bytes == 0 || waiting_bytes + bytes <= self.waiting_bytes_max
+    }
+
+    /// Puts an append of `bytes` into the line.
     #[cold]
-    fn starve(&mut self, bytes: usize, now_ns: u64) -> Refused {
-        self.starved_bytes = bytes as u64;
+    fn refuse(&mut self, (source, bytes): (Source, usize), now_ns: u64) -> Refused {
+        self.line.join(source, bytes as u64);
+        self.starve(now_ns);
+        Refused::NoMemory
+    }
+
+    fn starve(&mut self, now_ns: u64) {
         if !std::mem::replace(&mut self.starved, true) {
             self.starved_ns = now_ns;
         }
-        Refused::NoMemory
     }
 
     fn report_disk_full(&mut self, full: bool, events: &mut Events) {
@@ -123,12 +130,10 @@ impl Admission {
         }
     }
 
-    /// Returns true once when a refused append can be retried.
-    fn poll_room(&mut self, waiting_bytes: u64) -> bool {
-        self.starved
-            && waiting_bytes < self.waiting_bytes_max / 2
-            && waiting_bytes <= self.waiting_bytes_max.saturating_sub(self.claimed_bytes)
-            && std::mem::take(&mut self.starved)
+    /// Returns whether there is room for the first in line, and for many others.
+    fn has_ample_room(&self, waiting_bytes: u64) -> bool {
+        waiting_bytes < self.waiting_bytes_max / 2
+            && self.has_room(self.line.claimed_bytes(), waiting_bytes)
     }
 }
 
@@ -310,12 +315,12 @@ impl Store {
     pub(crate) fn append(
         &mut self,
         slot: TopicSlot,
-        entry: &NewEntry<'_>,
+        (source, entry): (Source, &NewEntry<'_>),
         now_ns: u64,
         topics: &mut Topics,
         events: &mut Events,
     ) -> Result<Appended, Refused> {
-        self.admit(entry.stored_bytes(), now_ns, events)?;
+        self.admit((source, entry.stored_bytes()), now_ns, events)?;
         Ok(self.writer.append(topics, slot, entry, now_ns))
     }
 
@@ -323,7 +328,7 @@ impl Store {
     #[inline(always)]
     pub(crate) fn admit(
         &mut self,
-        bytes: usize,
+        (source, bytes): (Source, usize),
         now_ns: u64,
         events: &mut Events,
     ) -> Result<(), Refused> {
@@ -332,34 +337,53 @@ impl Store {
         }
         let block_bytes = BLOCK_HEADER_BYTES + SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES + bytes;
         if block_bytes > self.admission.block_bytes_max {
-            self.check_space(block_bytes, now_ns, events)?;
+            self.check_space((source, block_bytes), now_ns, events)?;
         }
         let waiting = self.writer.waiting_bytes();
-        let is_gathered = waiting > 0 && waiting + bytes as u64 > self.admission.waiting_bytes_max;
-        if is_gathered || self.holds_appends() {
-            return Err(self.admission.starve(bytes, now_ns));
+        if !self.admission.has_room(bytes as u64, waiting) || self.holds_appends() {
+            return Err(self.admission.refuse((source, bytes), now_ns));
         }
         Ok(())
     }
 
-    /// Gives the append that has just been refused with `NoMemory` the room that the log reports next.
-    ///
-    /// Producers retry in every turn, so a fast one would keep the log from ever having that room.
-    /// Other appends therefore wait for it too, from the end of the turn on.
-    pub(crate) fn claim_room(&mut self) {
-        let admission = &mut self.admission;
-        admission.claimed_bytes = admission.claimed_bytes.max(admission.starved_bytes);
+    /// Refuses a block of `bytes` if it would take the room of an append that has waited longer.
+    fn take_turn(&mut self, (source, bytes): (Source, usize), now_ns: u64) -> Result<(), Refused> {
+        let (admission, waiting) = (&mut self.admission, self.writer.waiting_bytes());
+        if !admission.line.is_enforced() {
+            return Ok(());
+        }
+        let has_room = match admission.line.room_for(source, bytes as u64) {
+            // Only the first in line may exceed the limit in an empty log.
+            Some(room) if admission.line.is_behind(source) => {
+                waiting + room <= admission.waiting_bytes_max
+            }
+            Some(room) => admission.has_room(room, waiting),
+            None => false,
+        };
+        if !has_room {
+            return Err(admission.refuse((source, bytes), now_ns));
+        }
+        if admission.line.on_admitted(source) {
+            self.fit_admission();
+        }
+        Ok(())
     }
 
-    /// Starts or ends the wait of other appends for a claim.
+    /// Gives the line its turn. Returns true once when a refused append can be retried.
     #[cold]
-    fn serve_claim(&mut self, has_room: bool) {
-        if has_room {
-            self.admission.claimed_bytes = 0;
+    fn poll_room(&mut self) -> bool {
+        let has_room = !self.holds_appends()
+            && (!self.allocator.is_awaited() || self.io.ops.is_poisoned())
+            && self.admission.has_ample_room(self.writer.waiting_bytes());
+        if !self.admission.line.is_empty() {
+            if has_room {
+                self.admission.line.call();
+            }
+            // While an append waits for a spare, entries that fit the open segment can go on.
+            self.admission.line.enforce(!self.allocator.is_awaited());
+            self.fit_admission();
         }
-        // While the claim waits for a spare, entries that fit the open segment can go on.
-        self.admission.is_draining = !has_room && !self.allocator.is_awaited();
-        self.fit_admission();
+        has_room && std::mem::take(&mut self.admission.starved)
     }
 
     #[inline(never)]
@@ -439,7 +463,7 @@ impl Store {
         now_ns: u64,
         events: &mut Events,
     ) -> Result<(), Refused> {
-        match self.admit(bytes, now_ns, events) {
+        match self.admit((Source::AtomicWrite, bytes), now_ns, events) {
             Err(Refused::DiskFull) if self.allocator.size().holds(BLOCK_HEADER_BYTES + bytes) => {
                 // Entries may not use that space, so they must not share the block.
                 self.writer.close_entries();
@@ -449,15 +473,19 @@ impl Store {
         }
     }
 
-    /// Refuses a block of `bytes` unless the existing segments have room for it.
+    /// Refuses a block of `bytes` unless the existing segments have room for it, and it has its turn.
     #[inline(never)]
     fn check_space(
         &mut self,
-        bytes: usize,
+        (source, bytes): (Source, usize),
         now_ns: u64,
         events: &mut Events,
     ) -> Result<(), Refused> {
         let with_tails = bytes + self.admission.tail_bytes as usize;
+        // The copy of a stored entry must fit, even if `segment_bytes` has been lowered since.
+        if matches!(source, Source::Letter | Source::Copy) {
+            self.allocator.raise_size_max(bytes);
+        }
         if bytes > block_bytes_max(self.allocator.size().max()) {
             return Err(Refused::TooLarge);
         }
@@ -466,13 +494,10 @@ impl Store {
         if allocator.size().holds(bytes)
             && (self.writer).has_room_for(with_tails, allocator, &self.io.segments)
         {
-            return match self.admission.is_draining {
-                true => Err(self.admission.starve(bytes, now_ns)),
-                false => Ok(()),
-            };
+            return self.take_turn((source, bytes), now_ns);
         }
         if allocator.request_spare(bytes, now_ns, &self.io.segments) {
-            return Err(self.admission.starve(bytes, now_ns));
+            return Err(self.admission.refuse((source, bytes), now_ns));
         }
         self.admission.refused_bytes = self.admission.refused_bytes.max(bytes);
         self.admission.report_disk_full(true, events);
@@ -484,8 +509,9 @@ impl Store {
     pub(crate) fn tail_room(&self) -> Option<u64> {
         let (admission, allocator) = (&self.admission, &self.allocator);
         let limit = admission.tail_bytes_max(allocator);
-        let is_refusing =
-            admission.are_tails_suspended || admission.disk_full || admission.is_draining;
+        let is_refusing = admission.are_tails_suspended
+            || admission.disk_full
+            || admission.line.is_behind(Source::Tail);
         // Acks and small commits take whole pages, so on a full disk no reservation would last.
         let has_room = self.is_writable()
             && !(allocator.is_full() || admission.is_near_margin)
@@ -510,7 +536,11 @@ impl Store {
         let is_coming = self.writer.has_room_for(limit, allocator, &io.segments)
             || allocator.request_spare(BLOCK_HEADER_BYTES, io.now_ns, &io.segments);
         if is_coming {
-            self.admission.starve(0, io.now_ns);
+            // Tails that wait only for each other need no line, because all are renewed together.
+            if self.admission.line.is_behind(Source::Tail) {
+                self.admission.line.join(Source::Tail, 0);
+            }
+            self.admission.starve(io.now_ns);
         }
         is_coming
     }
@@ -525,6 +555,9 @@ impl Store {
 
     pub(crate) fn replace_tail_bytes(&mut self, old: u64, new: u64) {
         self.admission.tail_bytes = self.admission.tail_bytes - old + new;
+        if new > old && self.admission.line.on_admitted(Source::Tail) {
+            self.fit_admission();
+        }
     }
 
     pub(crate) fn set_freezing(&mut self, is_freezing: bool) {
@@ -677,6 +710,10 @@ impl Store {
         if !self.io.ops.is_poisoned() {
             self.writer.free_consumed(&mut self.allocator, &mut self.io);
         }
+        if !self.admission.line.is_empty() {
+            self.admission.line.on_flush();
+            self.fit_admission();
+        }
         self.write(topics, events);
     }
 
@@ -720,13 +757,8 @@ impl Store {
             self.recover_space(topics, events);
         }
         // Reads must not wait for appends: on a full disk, only acks of what is read free space.
-        let can_append = self.admission.starved
-            && !self.holds_appends()
-            && (!self.allocator.is_awaited() || self.io.ops.is_poisoned())
-            && self.admission.poll_room(self.writer.waiting_bytes());
-        if self.admission.claimed_bytes > 0 {
-            self.serve_claim(can_append);
-        }
+        let can_append =
+            (self.admission.starved || !self.admission.line.is_empty()) && self.poll_room();
         let can_read = self.fetcher.poll_room(topics.cache());
         if can_append || can_read {
             events.push_back(LogEvent::Room);

@@ -42,6 +42,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 /// ```
 pub struct Simulation {
     world: World,
+    segment_bytes: u64,
     memory_backlog_bytes: Option<u64>,
     tracking_bytes: Option<u64>,
     id_bytes: Option<u64>,
@@ -57,6 +58,7 @@ impl Engine {
     pub fn simulated(seed: u64) -> Simulation {
         Simulation {
             world: World::new(seed),
+            segment_bytes: SEGMENT_BYTES,
             memory_backlog_bytes: None,
             tracking_bytes: None,
             id_bytes: None,
@@ -74,6 +76,14 @@ impl Simulation {
     #[must_use]
     pub fn memory_backlog_bytes(mut self, bytes: u64) -> Simulation {
         self.memory_backlog_bytes = Some(bytes);
+        self
+    }
+
+    /// Sets [`Builder::segment_bytes`](crate::Builder::segment_bytes) for the engines that it opens.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_bytes(mut self, bytes: u64) -> Simulation {
+        self.segment_bytes = bytes;
         self
     }
 
@@ -168,7 +178,7 @@ impl Simulation {
     /// fault keeps their topics from moving.
     pub fn open_with_shards(&self, shards: usize) -> Result<(Engine, Driver), OpenError> {
         let mut builder = Engine::in_memory()
-            .segment_bytes(SEGMENT_BYTES)
+            .segment_bytes(self.segment_bytes)
             .max_unacked_messages(self.max_unacked_messages)
             .flight_recorder(self.has_recorder)
             .prepare(self.is_prepared);

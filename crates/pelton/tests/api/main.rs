@@ -17,6 +17,7 @@ mod failed;
 mod first_message;
 mod fixture;
 mod lossy;
+mod lowered_limits;
 #[path = "../../../../tests/mappable.rs"]
 mod mappable;
 mod message_ids;
@@ -60,6 +61,7 @@ mod held_syncs;
 mod large_messages;
 mod latency;
 mod lease_terms;
+mod log_room;
 mod lone_messages;
 mod many_threads;
 mod many_topics;

@@ -6,10 +6,12 @@
 use crate::entry::{AtomicAck, AtomicEntry, NewEntry, SubKey, Ticket, TopicSlot};
 use crate::event::{Appended, Refused};
 use crate::format::builder::ACKED_SECTION_BYTES;
+use crate::format::entry::PAYLOAD_BYTES_MAX;
 use crate::format::ids::SentId;
 use crate::format::{
     ENTRIES_HEADER_BYTES, GROUP_ENTRY_BYTES_MAX, GROUP_HEADER_BYTES, SECTION_HEADER_BYTES,
 };
+use crate::line::Source;
 use crate::log::Log;
 
 /// The most that an entry adds to the footer of its segment.
@@ -31,9 +33,21 @@ impl Log {
         now_ns: u64,
         on_appended: impl FnMut(Appended),
     ) -> Result<Ticket, Refused> {
+        (entries.clone()).try_for_each(|it| self.options.check_size(&it.entry))?;
+        self.append_together(Source::AtomicWrite, (entries, acks), now_ns, on_appended)
+    }
+
+    /// Like [`Log::append_all`], whatever the size of the entries.
+    #[inline]
+    pub(super) fn append_together<'a>(
+        &mut self,
+        source: Source,
+        (entries, acks): (impl Iterator<Item = AtomicEntry<'a>> + Clone, &[AtomicAck]),
+        now_ns: u64,
+        on_appended: impl FnMut(Appended),
+    ) -> Result<Ticket, Refused> {
         let (mut bytes, mut footer_bytes) = (acks.len() * ACKED_SECTION_BYTES, 0);
         for AtomicEntry { entry, id, .. } in entries.clone() {
-            self.check_size(&entry)?;
             bytes += SECTION_HEADER_BYTES
                 + ENTRIES_HEADER_BYTES
                 + entry.stored_bytes()
@@ -44,7 +58,7 @@ impl Log {
         // A write with acks drains a backlog, so it may use the margin.
         let _loan = acks.first().and_then(|_| store.lend_margin());
         match entries.clone().next() {
-            Some(_) => store.admit(bytes + footer_bytes, now_ns, &mut self.events)?,
+            Some(_) => store.admit((source, bytes + footer_bytes), now_ns, &mut self.events)?,
             None => store.admit_acks(bytes, now_ns, &mut self.events)?,
         }
         Ok(store.writer_mut().append_all(
@@ -57,10 +71,11 @@ impl Log {
     }
 
     /// Like [`Log::append`], for an entry that the cursors of `subs` must not get, whatever a crash keeps.
-    /// The caller acks it on them as usual. It may use the disk's margin.
+    /// The caller acks it on them as usual. It may use the disk's margin. It is the copy of an entry that was
+    /// accepted before, so the limits on the size of new entries do not apply.
     ///
-    /// If a durable topic has no room for the entry, all appends are held until it fits. The caller
-    /// should therefore retry at once after each [`LogEvent::Room`](crate::LogEvent::Room).
+    /// If a durable topic has no room for the entry, it keeps its turn only briefly once there is some. The
+    /// caller should therefore retry at once after each [`LogEvent::Room`](crate::LogEvent::Room).
     ///
     /// # Errors
     /// Same as [`Log::append`].
@@ -72,27 +87,27 @@ impl Log {
         subs: &[SubKey],
         now_ns: u64,
     ) -> Result<Appended, Refused> {
-        let is_stored = self.topics.durability(slot).is_stored();
-        let result = if subs.is_empty() || !is_stored {
-            let _loan = self.lend_margin();
-            self.append(slot, entry, now_ns)
-        } else {
-            let (ordinal, mut appended) = (self.end(slot), None);
-            let acks = Vec::from_iter(subs.iter().map(|&sub| AtomicAck { slot, sub, ordinal }));
-            let (entry, id) = (*entry, None);
-            let entries = std::iter::once(AtomicEntry { slot, entry, id });
-            let ticket = self.append_all(entries, &acks, now_ns, |it| appended = Some(it));
-            ticket.map(|ticket| Appended {
-                ticket,
-                ..appended.expect("there was an entry")
-            })
-        };
-        if is_stored
-            && result == Err(Refused::NoMemory)
-            && let Some(store) = &mut self.store
-        {
-            store.claim_room();
+        if entry.payload_bytes() > PAYLOAD_BYTES_MAX {
+            return Err(Refused::TooLarge);
         }
-        result
+        if !self.topics.durability(slot).is_stored() {
+            return (self.topics)
+                .append_memory(slot, entry, now_ns, &mut self.events)
+                .map(Appended::unstored);
+        }
+        if subs.is_empty() {
+            let _loan = self.lend_margin();
+            return self.append_stored(Source::Letter, slot, entry, now_ns);
+        }
+        let (ordinal, mut appended) = (self.end(slot), None);
+        let acks = Vec::from_iter(subs.iter().map(|&sub| AtomicAck { slot, sub, ordinal }));
+        let (entry, id) = (*entry, None);
+        let write = (std::iter::once(AtomicEntry { slot, entry, id }), &acks[..]);
+        let ticket =
+            self.append_together(Source::Letter, write, now_ns, |it| appended = Some(it))?;
+        Ok(Appended {
+            ticket,
+            ..appended.expect("there was an entry")
+        })
     }
 }

@@ -3,6 +3,7 @@
 use crate::entry::{AtomicEntry, IdHash, NewEntry, TopicSlot};
 use crate::event::{Appended, Refused};
 use crate::format::ids::SentId;
+use crate::line::Source;
 use crate::log::Log;
 use crate::position::Position;
 use crate::topic::ids::SentIds;
@@ -30,7 +31,8 @@ impl Log {
                 },
                 None,
             );
-            self.append_all(std::iter::once(entry), &[], now_ns, |it| {
+            self.options.check_size(&entry.entry)?;
+            self.append_together(Source::Send, (std::iter::once(entry), &[]), now_ns, |it| {
                 appended = Some(it)
             })?;
             return Ok(appended.expect("the entry was accepted"));

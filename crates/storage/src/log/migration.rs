@@ -9,6 +9,7 @@ use pelton_ordered::CompactSort;
 use crate::cache::buffer::EntryBuf;
 use crate::entry::{Durability, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Refused};
+use crate::line::Source;
 use crate::log::Log;
 use crate::op::DiskError;
 use crate::segment::packs::PackFile;
@@ -236,7 +237,7 @@ impl Log {
         let entry = meta.to_new(buf.properties(at), buf.body(at));
         // The original is removed afterwards, so the files do not grow for long.
         let _loan = self.lend_margin();
-        self.append(slot, &entry, now_ns)
+        self.append_stored(Source::Copy, slot, &entry, now_ns)
     }
 
     /// Completes a copy. The topic may be used once the returned ticket is synced.

@@ -25,6 +25,7 @@ use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events, LogEvent, Refused};
 use crate::format::description::Description;
 use crate::format::entry::PAYLOAD_BYTES_MAX;
+use crate::line::Source;
 use crate::op::{DiskDone, DiskError, DiskOp, Execute, SegmentId};
 use crate::options::Options;
 use crate::recovery::rebuild::rebuild;
@@ -269,43 +270,32 @@ impl Log {
         entry: &NewEntry<'_>,
         now_ns: u64,
     ) -> Result<Appended, Refused> {
-        self.check_size(entry)?;
+        self.options.check_size(entry)?;
         if self.topics.durability(slot).is_stored() {
             // Copying the argument and the result lets the memory path keep both in registers.
-            let stored = self.append_stored(slot, &{ *entry }, now_ns)?;
+            let stored = self.append_stored(Source::Send, slot, &{ *entry }, now_ns)?;
             return Ok(Appended { ..stored });
         }
-        let (ordinal, position) =
-            self.topics
-                .append_memory(slot, entry, now_ns, &mut self.events)?;
-        Ok(Appended {
-            ordinal,
-            position,
-            ticket: Ticket(0),
-        })
-    }
-
-    #[inline(always)]
-    fn check_size(&self, entry: &NewEntry<'_>) -> Result<(), Refused> {
-        let bytes_max = self.options.entry_bytes_max as usize;
-        // Properties are the engine's own, so they must not make an accepted body too large.
-        if entry.payload_bytes() > bytes_max
-            && (entry.body.len() > bytes_max || entry.payload_bytes() > PAYLOAD_BYTES_MAX)
-        {
-            return Err(Refused::TooLarge);
-        }
-        Ok(())
+        let place = (self.topics).append_memory(slot, entry, now_ns, &mut self.events)?;
+        Ok(Appended::unstored(place))
     }
 
     fn append_stored(
         &mut self,
+        source: Source,
         slot: TopicSlot,
         entry: &NewEntry<'_>,
         now_ns: u64,
     ) -> Result<Appended, Refused> {
         debug_assert!(self.tail_view(slot).is_none(), "the shared tail is open");
         let store = self.store.as_mut().ok_or(Refused::NoDisk)?;
-        store.append(slot, entry, now_ns, &mut self.topics, &mut self.events)
+        store.append(
+            slot,
+            (source, entry),
+            now_ns,
+            &mut self.topics,
+            &mut self.events,
+        )
     }
 
     /// Removes the entries below `before`, releasing their memory and segments. Entries that are

@@ -99,6 +99,11 @@ impl Allocator {
         is_coming
     }
 
+    /// See [`SegmentSize::raise_max`].
+    pub(crate) fn raise_size_max(&mut self, block_bytes: usize) {
+        self.size.raise_max(block_bytes);
+    }
+
     /// Lets segments grow to `bytes` in the background, if the disk has room.
     pub(crate) fn request_size(&mut self, bytes: u64, now_ns: u64) {
         if !self.is_full() {

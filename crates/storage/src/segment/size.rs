@@ -129,6 +129,14 @@ impl SegmentSize {
         may_grow
     }
 
+    /// Lets segments grow beyond their configured size if a block needs that, until the next restart.
+    pub(super) fn raise_max(&mut self, block_bytes: usize) {
+        if block_bytes > block_bytes_max(self.max) {
+            let bytes = (block_bytes + OVERHEAD_BYTES).next_power_of_two() as u64;
+            self.max = bytes.min((1 << u32::BITS) - PAGE_BYTES as u64);
+        }
+    }
+
     pub(super) fn reach_goal(&mut self) {
         self.current = self.goal;
     }

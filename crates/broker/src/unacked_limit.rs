@@ -32,7 +32,7 @@ pub(crate) struct UnackedLimit {
 }
 
 /// The unacked messages with which a topic has left its shard. The next shard cannot count them
-/// itself, because the arrival may recall the offers of a pool.
+/// itself, because workers may claim a pool's offers meanwhile.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Migrated(i64);
 
@@ -99,7 +99,7 @@ impl UnackedLimit {
             // The limit may have been removed during the migration. No count would then end its
             // holds.
             for &id in topic.subs() {
-                subs[id].set_engine_hold(false, cx);
+                subs[id].set_engine_hold(None, cx);
             }
         }
         self.arm(cx);
@@ -145,7 +145,8 @@ impl UnackedLimit {
             } else {
                 share
             };
-            sub.set_engine_hold(self.full && sub.capped_unacked() > allowed, cx);
+            let is_held = self.full && sub.capped_unacked() > allowed;
+            sub.set_engine_hold(is_held.then_some(share / 2), cx);
         }
         if self.full {
             // Held subscriptions do not wake the shard.

@@ -407,7 +407,7 @@ impl Builder {
     }
 
     /// Limits the unacknowledged messages of all Shared and KeyShared subscriptions combined. The
-    /// default, 0, means no limit.
+    /// default, 0, means no limit. The jobs of a pool count once a worker has them.
     ///
     /// The limit is checked once per second. When it is reached, subscriptions that hold more than
     /// 16% of it get no new messages until they or the engine drop below half of their limit.

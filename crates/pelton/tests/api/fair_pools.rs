@@ -2,6 +2,7 @@
 
 mod delays;
 mod floods;
+mod keyless;
 mod rates;
 
 use std::time::Duration;

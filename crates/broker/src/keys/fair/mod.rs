@@ -268,6 +268,29 @@ impl KeyQueues {
         }
     }
 
+    /// Passes over all jobs of a key, until [`KeyQueues::end_pass_over`].
+    pub(crate) fn pass_over(&mut self, id: KeyId) {
+        self.turns.push(Line::HeldBack, id);
+    }
+
+    pub(crate) fn end_pass_over(&mut self, id: KeyId) {
+        if self.turns.line_of(id) == Some(Line::HeldBack) {
+            self.turns.push(self.ring_of(id), id);
+        }
+    }
+
+    /// Returns whether a job has no key, and so no limit.
+    #[inline]
+    pub(crate) fn is_unlimited(&self, turn: Turn) -> bool {
+        self.is_exempt(&self.keys[turn.key])
+    }
+
+    /// Returns whether a key with a limit may start a job.
+    #[inline]
+    pub(crate) fn has_limited_turn(&self) -> bool {
+        (self.turns.all()).any(|it| !self.is_exempt(&self.keys[it]))
+    }
+
     /// Returns the keys of [`Line::HeldBack`] to their rings.
     #[inline]
     pub(crate) fn end_hold(&mut self) {

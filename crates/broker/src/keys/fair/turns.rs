@@ -9,7 +9,8 @@ pub(crate) enum Line {
     Ring(u32),
     /// The keys of a pool whose turn has come, and whose job has to be read from disk.
     Reading(u32),
-    /// The keys that have only new jobs, while the subscription delivers only retries.
+    /// The keys that have only new jobs, while the subscription delivers only retries. During a pass, also
+    /// the jobs without a key once they have their places in the window.
     HeldBack,
     /// The keys for which there is no pool.
     Unowned,

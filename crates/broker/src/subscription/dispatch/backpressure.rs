@@ -39,6 +39,8 @@ pub(crate) struct Backpressure {
 struct Holds {
     ranges_ns: Option<u64>,
     engine_ns: Option<u64>,
+    /// The unacked messages at which the engine's hold ends.
+    engine_resume_at: u64,
     memory_ns: Option<u64>,
     gap_ns: Option<u64>,
     /// Whether the cap was reached when the holds last changed.
@@ -259,8 +261,9 @@ impl Backpressure {
         self.holds.engine_ns.is_some()
     }
 
-    fn set_engine_hold(&mut self, held: bool, now_ns: u64) -> bool {
-        self.set_hold(|it| &mut it.engine_ns, held.then_some(now_ns))
+    fn set_engine_hold(&mut self, resume_at: Option<u64>, now_ns: u64) -> bool {
+        self.holds.engine_resume_at = resume_at.unwrap_or(0);
+        self.set_hold(|it| &mut it.engine_ns, resume_at.map(|_| now_ns))
     }
 
     pub(crate) fn has_memory_hold(&self) -> bool {
@@ -314,12 +317,13 @@ impl Backpressure {
 }
 
 impl Subscription {
-    /// Returns the unacked messages that count towards the engine's limit.
+    /// Returns the unacked messages that count towards the engine's limit. A pool's offers do not, or its
+    /// window alone could reach that.
     pub(crate) fn capped_unacked(&self) -> u64 {
         if self.members.kind().is_single() {
             0
         } else {
-            self.backpressure.capped_unacked()
+            (self.pools).without_offers(self.backpressure.capped_unacked())
         }
     }
 
@@ -373,6 +377,12 @@ impl Subscription {
         if self.backpressure.has_too_many_ranges() {
             self.check_ack_ranges(cx);
         }
+        // The engine's next count can be a second away.
+        if self.backpressure.has_engine_hold()
+            && self.capped_unacked() <= self.backpressure.holds.engine_resume_at
+        {
+            self.set_engine_hold(None, cx);
+        }
         while let Some(port) = self.backpressure.pop_unblocked() {
             self.wake_consumer(port, cx);
         }
@@ -394,8 +404,9 @@ impl Subscription {
         }
     }
 
-    pub(crate) fn set_engine_hold(&mut self, held: bool, cx: &mut Ctx) {
-        if self.backpressure.set_engine_hold(held, cx.now.mono_ns) {
+    /// Holds the subscription until it has at most `resume_at` unacked messages, or ends that hold.
+    pub(crate) fn set_engine_hold(&mut self, resume_at: Option<u64>, cx: &mut Ctx) {
+        if self.backpressure.set_engine_hold(resume_at, cx.now.mono_ns) {
             self.schedule(cx);
         }
     }

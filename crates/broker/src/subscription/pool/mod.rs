@@ -12,6 +12,7 @@
 mod assembly;
 mod charges;
 mod hang;
+mod keyless;
 mod queue;
 mod reminder;
 mod state;

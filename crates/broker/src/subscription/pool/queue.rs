@@ -104,6 +104,11 @@ impl Queue {
         self.open.is_empty()
     }
 
+    /// Returns the delivery number of the first entry, as of the last [`Queue::observe`].
+    pub(super) fn first_number(&self) -> Option<u64> {
+        self.open.front().map(|it| it.offer.first_number)
+    }
+
     pub(super) fn has_unpublished(&self) -> bool {
         self.published < self.open.len()
     }

@@ -10,6 +10,7 @@ use pelton_storage::{LeaseReader, PoolLease};
 use super::assembly::{Assembly, IsWhole};
 use super::charges::Charges;
 use super::hang::HangCheck;
+use super::keyless::KeylessOffers;
 use super::queue::{Amount, Queue, bytes_of, skip};
 use super::reminder::Reminder;
 use super::ticks::Ticks;
@@ -33,6 +34,8 @@ pub(crate) struct Pool {
     assembly: Assembly,
     /// In a keyed pool with chunks, when the oldest entry that waits was stored. Otherwise `u64::MAX`.
     oldest_waiting_ms: u64,
+    /// It stays empty unless the pool is keyed, and exempts the jobs without a key from its limit.
+    keyless: KeylessOffers,
     charges: Charges,
     /// Present if it has an ack timeout.
     ticks: Option<Ticks>,
@@ -56,6 +59,7 @@ impl Pool {
             queue: Queue::new(new.writer),
             assembly: Assembly::default(),
             oldest_waiting_ms: u64::MAX,
+            keyless: KeylessOffers::new(new.window),
             charges: Charges::default(),
             lease: None,
             ticks: consumer.ack_timeout_ns().map(Ticks::new),
@@ -124,6 +128,18 @@ impl Pool {
 
     pub(crate) fn set_oldest_waiting(&mut self, stored_ms: u64) {
         self.oldest_waiting_ms = stored_ms;
+    }
+
+    pub(crate) fn keyless(&mut self) -> &mut KeylessOffers {
+        &mut self.keyless
+    }
+
+    /// Prepares a pass of a keyed pool with this `key_concurrency`. Returns whether the offers must be taken
+    /// back, because jobs without a key hold up one that has a key.
+    pub(crate) fn limit_keyless(&mut self, key_concurrency: u32, has_keyed_job: bool) -> bool {
+        self.keyless.trim(self.queue.first_number());
+        let places = key_concurrency.max(self.workers.waiting());
+        self.keyless.set_places(places, has_keyed_job, self.window)
     }
 
     pub(super) fn charges(&mut self) -> &mut Charges {
@@ -346,7 +362,12 @@ impl Pool {
         let (low, lacks_permits) = (self.limit.half(), consumer.account().available() <= 0);
         match self.queue.has_unpublished() {
             true => self.queue.watch(low),
-            false if !lacks_permits || self.limit.messages == 0 => true,
+            false if self.limit.messages == 0 => true,
+            false if !lacks_permits => self.keyless.awaited().is_none_or(|number| {
+                let messages = consumer.account().delivered().saturating_sub(number);
+                let bytes = u64::MAX;
+                self.queue.watch(Amount { messages, bytes })
+            }),
             false => !self.queue.amount().fits(low) && self.queue.watch(low),
         }
     }
@@ -362,6 +383,7 @@ impl Pool {
         );
         let mut removed = self.queue.withdraw(ordinals, claimed);
         self.assembly.withdraw(ordinals, &mut removed);
+        self.keyless.trim(self.queue.first_number());
         let has_changed = !removed.is_empty() || self.queue.amount() != before;
         (removed, has_changed)
     }

@@ -4,7 +4,7 @@ use std::sync::RwLock;
 
 use pelton::diagnostics::Warning;
 use pelton::policy::DispatchRate;
-use pelton::{Durability, Policy};
+use pelton::{Durability, Engine, Policy};
 
 use super::*;
 
@@ -402,5 +402,27 @@ fn no_later_job_starts_between_urgent_ones_that_wait_only_for_an_ack() {
                 "{is_keyed} {durability:?}"
             );
         }
+    }
+}
+
+#[test]
+fn the_unacked_limit_of_the_engine_lets_no_later_job_start_between_urgent_ones() {
+    // With the smallest limit, the job that runs reaches it, and the urgent topic is held until that ends.
+    for (unacked_max, concurrency) in [(500, 8), (100, 32), (1, 1)] {
+        let world = Engine::simulated(1).max_unacked_messages(unacked_max);
+        let mut f = Fixture::open(world, Memory);
+        let bulk = f.other_topic("bulk", Memory);
+        let workers = f.workers(|it| it.then(&bulk).concurrency(concurrency));
+        f.flood(3_000, b'U', None);
+        (f.driver).run_until(super::waiting::flood(&bulk, 1_000, Message::new(b"b")));
+        let started = RefCell::new(String::new());
+        f.work_for(workers, 20 * SECOND, async |job, world| {
+            started.borrow_mut().push(letter(job));
+            world.sleep(SECOND / 1_000 * concurrency as u32).await;
+            OK
+        });
+        let started = started.take();
+        let first_bulk = started.find('b');
+        assert_eq!((first_bulk, started.len()), (Some(3_000), 4_000));
     }
 }

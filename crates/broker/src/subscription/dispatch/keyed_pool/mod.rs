@@ -23,6 +23,7 @@ use crate::keys::{KeyId, Line, Offered, Turn};
 use crate::selector::KeyedPool;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
+use crate::subscription::deliveries::{ALL, Exit};
 use crate::subscription::redelivery::timing::Timing;
 
 /// The most keys of a pool for which a pass starts or checks a read.
@@ -49,6 +50,8 @@ pub(super) struct KeyedPass<'a> {
     reading_since_ns: Option<u64>,
     /// Whether the log has refused a read, and so would refuse others.
     is_out_of_buffers: bool,
+    /// The key of the jobs without one, if those have used up their places in the window.
+    passed_over: Option<KeyId>,
 }
 
 impl KeyedPass<'_> {
@@ -65,6 +68,7 @@ impl KeyedPass<'_> {
             unpacked_start,
             reading_since_ns: None,
             is_out_of_buffers: false,
+            passed_over: None,
         };
         this.pool().queues.advance(now_ns);
         this.scan();
@@ -83,10 +87,22 @@ impl KeyedPass<'_> {
             self.pool().queues.end_hold();
         }
         let (first, pools) = (self.pool().first_pool, self.pool().queues.pools().len());
+        let concurrency = self.pool().limits.concurrency;
+        let has_keyed_job = self.pool().queues.has_limited_turn();
+        for number in (0..pools).filter(|_| concurrency > 1) {
+            let port = Port(self.pool().queues.pools()[number]);
+            let pool = self.sub.pools.get_mut(port);
+            if pool.is_some_and(|it| it.limit_keyless(concurrency, has_keyed_job)) {
+                self.sub.take_back(ALL, Some(port), Exit::Stay, self.cx);
+            }
+        }
         for number in (first..first + pools).map(|it| it % pools) {
             if !self.serve_pool(number) {
-                return;
+                break;
             }
+        }
+        if let Some(key) = self.passed_over {
+            self.pool().queues.end_pass_over(key);
         }
     }
 
@@ -156,6 +172,12 @@ impl KeyedPass<'_> {
         if !self.has_room(port, reserved) {
             return Served::PoolFull;
         }
+        let is_keyless = self.pool().queues.is_unlimited(turn);
+        if is_keyless && (self.sub.pools.get_mut(port)).is_some_and(|it| it.keyless().is_full()) {
+            self.pool().queues.pass_over(turn.key);
+            self.passed_over = Some(turn.key);
+            return Served::Done;
+        }
         if self.is_unloaded(ordinal) {
             return Served::OnDisk;
         }
@@ -172,6 +194,12 @@ impl KeyedPass<'_> {
                     bytes,
                     is_part: self.sub.per_entry.chunks.is_part(ordinal),
                 };
+                if is_keyless
+                    && !offered.is_part
+                    && let Some(pool) = self.sub.pools.get_mut(port)
+                {
+                    (pool.keyless()).push(self.cx.consumers[port].account().delivered());
+                }
                 let keyed = self.pool();
                 keyed.queues.start(turn, offered);
                 keyed.read_ahead.on_job();

@@ -71,6 +71,10 @@ pub(crate) struct IdRoom {
     spare_ms: u64,
     /// The most that a topic holds, if that is known.
     largest: Option<u64>,
+    /// The shard has noticed a step of the wall clock, which has yet to settle.
+    is_settling: bool,
+    /// A topic has arrived in doubt, perhaps about a step that has already settled here.
+    has_doubtful_arrival: bool,
 }
 
 impl IdRoom {
@@ -83,6 +87,8 @@ impl IdRoom {
             is_full: false,
             spare_ms: u64::MAX,
             largest: None,
+            is_settling: false,
+            has_doubtful_arrival: false,
         }
     }
 
@@ -115,6 +121,7 @@ impl IdRoom {
 
     /// Adds a topic. [`IdRoom::apply`] has to follow.
     pub(crate) fn join(&mut self, topic: TopicId, slot: TopicSlot, is_in_doubt: bool) -> ShareKey {
+        self.has_doubtful_arrival |= is_in_doubt;
         ShareKey(self.shares.insert(Share {
             topic,
             slot,
@@ -172,6 +179,7 @@ impl IdRoom {
     ) {
         let mut affected = Vec::new();
         for step in steps {
+            self.is_settling = !step.is_settled;
             for (key, share) in &mut self.shares {
                 // A topic that has arrived since the step has got its times from the shard that it has left.
                 if let Some(ids) = at.log.ids_mut(share.slot)
@@ -181,6 +189,12 @@ impl IdRoom {
                     ids.follow(step);
                     affected.push(key);
                 }
+            }
+        }
+        // The shard has just read the clock, so it knows every step that another shard knew before.
+        if !self.is_settling && std::mem::take(&mut self.has_doubtful_arrival) {
+            for (key, share) in &mut self.shares {
+                affected.extend(std::mem::take(&mut share.is_in_doubt).then_some(key));
             }
         }
         // The time is already that after the last step, so ids would look too old or too young after an earlier one.

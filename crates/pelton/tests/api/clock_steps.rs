@@ -5,7 +5,7 @@ use std::time::Duration;
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::Shared;
 use pelton::policy::BacklogPolicy;
-use pelton::{InitialPosition, Message, Policy};
+use pelton::{Driver, Engine, InitialPosition, Message, Policy};
 
 use crate::fixture::Fixture;
 
@@ -128,4 +128,37 @@ fn an_id_outlasts_a_step_back_that_is_corrected_before_it_has_settled() {
         f.driver.run_for(SECOND / 5);
         assert!(is_duplicate(&mut f, 0), "{step_ms}");
     }
+}
+
+#[test]
+fn ids_expire_after_a_move_to_a_shard_that_has_settled_the_step_already() {
+    let world = Engine::simulated(1);
+    let (engine, mut driver) = world.open_with_shards(2).unwrap();
+    let [mut idle, mut busy] = [("idle", 0), ("busy", 1)].map(|(name, shard)| {
+        let topic = driver.run_until(engine.topic(name).begin()).unwrap();
+        if topic.shard() as u32 != shard {
+            let moved = engine.begin_move_topic(name, shard, "test");
+            driver.run_until(moved).unwrap();
+        }
+        driver.run_until(topic.producer().begin()).unwrap()
+    });
+    let mut is_duplicate = |driver: &mut Driver| {
+        let mut receipt = idle.send_message(Message::new(b"x").id("a")).unwrap();
+        driver.run_until(&mut receipt).unwrap();
+        receipt.is_duplicate()
+    };
+    assert!(!is_duplicate(&mut driver));
+    driver.run_for(30 * SECOND);
+    world.step_wall_clock(-DAY_MS);
+    // The first shard notices the step late, and just before the move.
+    world.stall(0, SECOND);
+    for _ in 0..10 {
+        driver.run_until(busy.send("x").unwrap()).unwrap();
+        driver.run_for(SECOND / 10);
+    }
+    let moved = engine.begin_move_topic("idle", 1, "test");
+    driver.run_until(moved).unwrap();
+    assert!(is_duplicate(&mut driver));
+    driver.run_for(600 * SECOND);
+    assert!(!is_duplicate(&mut driver));
 }

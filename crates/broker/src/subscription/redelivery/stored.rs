@@ -65,7 +65,10 @@ impl Subscription {
             }
             if attempts.crashes > 0 {
                 suspects_end = suspects_end.max(Some(ordinal + 1));
-                cx.isolation.add_suspect(attempts.crashes);
+                // One that only waits to become a dead letter never runs again.
+                if attempts.dead.is_none() {
+                    cx.isolation.add_suspect(attempts.crashes);
+                }
             } else if running != Running::Unrecorded {
                 // The previous run was shut down during its search.
                 suspects_end.get_or_insert(0);

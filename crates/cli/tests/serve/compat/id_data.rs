@@ -29,7 +29,7 @@ pub(super) fn check(data: &Path, forgotten: Option<u32>) {
     segments.retain(|it| it.file_name().unwrap().to_string_lossy().starts_with("seg"));
     assert!(!segments.is_empty());
     while segments.iter().any(|it| it.exists()) {
-        sender.store(&[0; 8_000]).unwrap();
+        sender.store([0; 8_000]).unwrap();
     }
     assert!(engine.shutdown(TIMEOUT).stored);
 }

@@ -80,6 +80,7 @@ pub use format::attempts::{Attempts, DeadReason, Running};
 
 pub use cache::pool::{Overhead, buffer_bytes, condensed_bytes};
 pub use cache::reserve::{RESERVE_STEP_BYTES, ReserveBlocks};
+pub use cache::shortage::Shortage;
 pub use format::gate::FormatGate;
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::spool::{SPOOL_BYTES, SpoolContents};

@@ -6,6 +6,7 @@
 #![expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// A wrapper around the system allocator that counts allocations.
@@ -16,6 +17,7 @@ pub struct Counting {
     bytes: AtomicU64,
     largest: AtomicU64,
     live: AtomicUsize,
+    peak: AtomicUsize,
 }
 
 /// Allocation totals of all threads.
@@ -43,6 +45,7 @@ impl Counting {
             bytes: AtomicU64::new(0),
             largest: AtomicU64::new(0),
             live: AtomicUsize::new(0),
+            peak: AtomicUsize::new(0),
         }
     }
 
@@ -69,8 +72,14 @@ impl Counting {
         self.live.load(Ordering::SeqCst)
     }
 
+    /// Returns the most that [`Counting::live_bytes`] has been.
+    pub fn peak_bytes(&self) -> usize {
+        self.peak.load(Ordering::SeqCst)
+    }
+
     fn count(&self, bytes: usize) {
-        self.live.fetch_add(bytes, Ordering::Relaxed);
+        let before = self.live.fetch_add(bytes, Ordering::Relaxed);
+        self.peak.fetch_max(before + bytes, Ordering::Relaxed);
         if self.armed.load(Ordering::Relaxed) {
             let bytes = bytes as u64;
             self.allocations.fetch_add(1, Ordering::Relaxed);
@@ -96,14 +105,63 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        self.count(new_size);
         self.live.fetch_sub(layout.size(), Ordering::Relaxed);
+        self.count(new_size);
         // SAFETY: `memory` came from `System` with `layout`; the caller upholds the rest of the contract.
         unsafe { System.realloc(memory, layout, new_size) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         self.live.fetch_sub(layout.size(), Ordering::Relaxed);
+        // SAFETY: `memory` came from `System` with `layout`.
+        unsafe { System.dealloc(memory, layout) }
+    }
+}
+
+/// A wrapper around the system allocator that counts the bytes of each thread, so that tests of a simulated engine
+/// can run side by side.
+#[derive(Debug)]
+pub struct PerThread;
+
+thread_local! {
+    static THREAD_BYTES: Cell<isize> = const { Cell::new(0) };
+}
+
+impl PerThread {
+    /// Returns the bytes that this thread has allocated, less those that it has freed.
+    #[must_use]
+    pub fn live_bytes() -> isize {
+        THREAD_BYTES.get()
+    }
+
+    fn count(allocated: usize, freed: usize) {
+        THREAD_BYTES.with(|it| it.set(it.get() + allocated.cast_signed() - freed.cast_signed()));
+    }
+}
+
+// SAFETY: every call is passed on unchanged to `System`, which upholds the contract; the counter has a constant
+// initializer and no destructor, so it never allocates and outlives its thread's other variables.
+unsafe impl GlobalAlloc for PerThread {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        PerThread::count(layout.size(), 0);
+        // SAFETY: the caller upholds the same contract for `layout`.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        PerThread::count(layout.size(), 0);
+        // SAFETY: the caller upholds the same contract for `layout`.
+        unsafe { System.alloc_zeroed(layout) }
+    }
+
+    unsafe fn realloc(&self, memory: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        PerThread::count(new_size, layout.size());
+        // SAFETY: `memory` came from `System` with `layout`; the caller upholds the rest of the contract.
+        unsafe { System.realloc(memory, layout, new_size) }
+    }
+
+    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
+        PerThread::count(0, layout.size());
         // SAFETY: `memory` came from `System` with `layout`.
         unsafe { System.dealloc(memory, layout) }
     }

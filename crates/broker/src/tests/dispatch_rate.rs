@@ -195,12 +195,14 @@ fn ema_estimate_does_not_affect_limits_or_read_plans() {
     world.publish(1, 1000);
     assert_eq!(world.flow(c, 1000), 1);
     world.publish(600, 1);
-    assert_eq!(world.flow(c, 50), 50);
+    // These share the topic's first small buffer.
+    assert_eq!(world.flow(c, 3), 3);
     let average = world.stats().consumers[0].avg_messages_per_entry;
     assert!(
         (average - 900.1).abs() < 1e-9,
         "one sample a hand-over: {average}"
     );
+    assert_eq!(world.flow(c, 50), 50);
 }
 
 #[test]

@@ -252,19 +252,20 @@ impl Builder {
     }
 
     /// Sets each shard's memory limit for the backlog of memory topics. The minimum is 64 KiB. The
-    /// default is 256 MiB, or 112 MiB with a directory, and scales with [`Builder::memory_limit`].
+    /// default is 224 MiB, or 89 MiB with a directory, and scales with [`Builder::memory_limit`].
     ///
     /// The last eighth is reserved for topics with little backlog, so the producers of the others
     /// wait earlier. An entry counts with its whole buffer, which can be several times its length.
     /// One that could never fit is refused.
     ///
-    /// Sends wait only for lossless subscriptions. [Lossy](crate::SubscribeBuilder::keep_newest) ones
-    /// always get a quarter, and [compacted views](crate::Topic::set_compaction) seven eighths, so a
-    /// shard that has several of these kinds can exceed the limit.
+    /// Messages that must not wait for this limit share an *overdraft* beside it, which counts in
+    /// [`Builder::memory_limit`]. That is a quarter as large, but at least 1 MiB, and no larger than
+    /// for the default limit.
     ///
-    /// Lossless subscriptions always get a quarter too, which includes the reserved eighth. If
-    /// their unacked messages occupy the memory of the views, a new key waits for their acks. When
-    /// the views are full, values that are superseded but not yet freed take up to a fifth more.
+    /// Sends wait only for lossless subscriptions. [Compacted views](crate::Topic::set_compaction) can
+    /// have seven eighths of this limit, and [lossy](crate::SubscribeBuilder::keep_newest) subscriptions
+    /// a quarter, as far as the overdraft has room. So can lossless ones, whose quarter includes the
+    /// reserved eighth. If their unacked messages occupy the memory of the views, a new key waits for their acks.
     /// The [reserves](crate::Topic::reserve) of topics are subtracted before these shares are
     /// computed, and are reported as `backlog` even while they are empty.
     ///

@@ -25,6 +25,9 @@ impl Engine {
     ///   memory. Once such buffers take an eighth of the backlog's part (a quarter without a
     ///   directory), each small entry is copied as the program receives it, so that long jobs hold
     ///   up no others. An Exclusive or Failover consumer that acks in order needs no copies.
+    /// - While deliveries fill their part, a consumer prefetches only 2 to 64 KiB of small entries,
+    ///   as a copy, and gets more when it has received those.
+    /// - A producer's queue counts 512 bytes for each slot, once it has more than 16 or overflows.
     /// - While hundreds of keys of a pool have long queues, the state of recent entries takes up to
     ///   3 MiB more.
     /// - Subscriptions and topics keep the memory that a burst has needed. They free it when the
@@ -38,13 +41,10 @@ impl Engine {
     /// - `topics` includes, for a KeyShared subscription without pools, 128 KiB from its first
     ///   message on, 256 KiB more once it has over 8 consumers, and 64 bytes for each key hash with
     ///   unacked messages.
-    /// - `handles` includes the queues of producers and consumers, with receipts and the buffers of
-    ///   messages up to 256 bytes. A queue starts with 4 slots, grows while it keeps overflowing,
-    ///   and keeps its size until the handle is closed. By default the slots reach 128 KiB for a
-    ///   producer and 56 KiB for a consumer.
-    /// - `handles` also includes the first 16 slots of each queue of a `Sender`;
-    ///   the rest counts towards the limit. A `Sender` has a queue for each
-    ///   thread and partition, so 64 threads that keep filling 32 partitions reach 25 MiB.
+    /// - `topics` also includes the keys of a topic with continuous compaction.
+    /// - `handles` includes receipts, a producer's queue while it has up to 16 slots, and a
+    ///   consumer's queue, which by default reaches 56 KiB if it keeps overflowing. A `Sender` has a
+    ///   queue for each thread and partition.
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.

@@ -211,9 +211,6 @@ impl ProducerBuilder {
                 if let Some(all) = topic.shards().precedences() {
                     handle.follow_requests(all.order_of(topic.id));
                 }
-                if is_shared {
-                    handle.count_ring_memory();
-                }
                 if topic.shards().ownership().is_standby() {
                     handle.signal().close();
                 }

@@ -16,6 +16,7 @@ mod idle_memory;
 mod job_memory;
 #[path = "../../../../tests/mappable.rs"]
 mod mappable;
+mod memory_limit;
 mod page_faults;
 mod sender_memory;
 #[path = "../../../../tests/skip.rs"]

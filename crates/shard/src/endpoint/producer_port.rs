@@ -9,7 +9,9 @@ use pelton_rings::{SlotReceiver, prefetch_for_read};
 
 use crate::endpoint::receipts::ReceiptPages;
 use crate::endpoint::siblings::Place;
-use crate::port::{ProducerSignal, ProducerState, Publish, SendOrder, Stamped};
+use crate::port::{
+    ProducerSignal, ProducerState, Publish, SendOrder, Stamped, UNCOUNTED_SLOTS_MAX,
+};
 
 /// This many publishes take about as long as moving a cache line between cores.
 const PREFETCH_AHEAD: usize = 4;
@@ -242,7 +244,8 @@ impl ProducerPort {
 
     /// Estimates the memory of the producer that no budget counts.
     pub(super) fn memory_bytes(&self) -> usize {
-        let slots = self.ring.allocated();
+        let slots = Some(self.ring.allocated()).filter(|&it| it <= UNCOUNTED_SLOTS_MAX);
+        let slots = slots.unwrap_or(0);
         let buffers = slots.min(self.next_sequence as usize) * self.buffer_bytes;
         let receipts = self.signal.receipt_bytes.load(Ordering::Relaxed);
         let queue = slots * size_of::<(Publish, usize)>();

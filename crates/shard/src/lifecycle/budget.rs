@@ -1,6 +1,6 @@
 //! Divides the memory limit among the shards, and each shard's share among its uses.
 
-use pelton_broker::storage::{MemoryLimits, Options as LogOptions};
+use pelton_broker::storage::{BacklogLimit, MemoryLimits, Options as LogOptions};
 use pelton_sys::memory_limit;
 
 use crate::port::memory::Budget;
@@ -19,8 +19,6 @@ const OUTPUT: u64 = 16;
 const FREE: u64 = 16;
 /// The part of `FREE` that is for the slots of rings.
 const SPARE_SLOTS: u64 = 2;
-/// The backlog of memory topics where those are the rule.
-const BACKLOG: u64 = 256;
 /// The most that the tracking of unacked and delayed entries takes from the backlog and deliveries.
 const TRACKING: u64 = 64;
 /// Likewise for the ids of idempotent sends.
@@ -140,8 +138,10 @@ impl Sizing<'_> {
         let part = |mib: u64| share * mib / DEFAULT_MIB;
         let stored = |mib: u64| part(mib) / if is_durable { 1 } else { 8 };
         let common = part(BASE + QUEUES + SLOTS + OUTPUT + FREE);
+        // Without a disk, nothing ever takes the parts for durable topics.
+        let taken = |bytes: u64| if self.has_disk { bytes } else { 0 };
         let fixed = stored(LOG_INDEX + PACK_INDEX + COLLECTOR + WRITES + READS);
-        let rest = share - common - fixed - stored(TAIL) - stored(READS);
+        let rest = share - common - taken(fixed + stored(TAIL) + stored(READS));
 
         let mut log = given.clone();
         macro_rules! derive {
@@ -151,11 +151,8 @@ impl Sizing<'_> {
                 }
             };
         }
-        let backlog = if is_durable {
-            rest / 8 * 7
-        } else {
-            part(BACKLOG)
-        };
+        // A fifth of the backlog's memory is its overdraft.
+        let backlog = if is_durable { rest / 8 * 7 } else { rest } / 5 * 4;
         let buffers = stored(READS) / u64::from(given.read_buffer_bytes);
         let collector = stored(COLLECTOR).clamp(64 << 10, 64 * MIB) / 4_096 * 4_096;
         derive!(memory_backlog_bytes, memory.keeps_backlog_bytes, backlog);
@@ -190,9 +187,15 @@ impl Sizing<'_> {
             if is_durable { rest / 8 } else { rest / 4 }
         );
 
+        // A backlog that is set gets no larger overdraft, so that it can have almost all of the limit.
+        let overdraft = BacklogLimit(backlog.min(log.memory_backlog_bytes)).overdraft();
         // Deliveries of durable topics keep an eighth however large the backlog is.
         let backlog = log.memory_backlog_bytes.min(SHARE_MAX);
-        let held_bytes = rest.max(if is_durable { backlog / 7 * 8 } else { backlog });
+        let held_bytes = (rest.saturating_sub(overdraft)).max(if is_durable {
+            backlog / 7 * 8
+        } else {
+            backlog
+        });
         let large_read_bytes = match log.reads_in_flight_bytes == stored(2 * READS) {
             true => stored(READS),
             false => log.reads_in_flight_bytes.clamp(stored(READS), SHARE_MAX),
@@ -204,8 +207,9 @@ impl Sizing<'_> {
         } else {
             0
         };
+        let durable_bytes = fixed + log.tail_bytes.min(SHARE_MAX) + large_read_bytes;
         let budget = Budget {
-            limit: common + fixed + log.tail_bytes.min(SHARE_MAX) + large_read_bytes + held_bytes,
+            limit: common + taken(durable_bytes) + held_bytes + overdraft,
             queue_bytes: part(QUEUES),
             slot_bytes: part(SLOTS),
             spare_slot_bytes: part(SPARE_SLOTS),
@@ -214,6 +218,7 @@ impl Sizing<'_> {
             entry_bytes: log.entry_bytes_max,
             log: MemoryLimits {
                 held_bytes,
+                overdraft_bytes: overdraft,
                 tail_loan_bytes,
                 large_read_bytes,
                 free_bytes: part(FREE - SPARE_SLOTS),
@@ -264,7 +269,7 @@ mod tests {
         let (budget, log) = sizing.resolve().unwrap();
         assert_eq!((budget.limit, sizes(&log)), (400 * MIB, sizes(&default)));
         sizing.has_disk = false;
-        assert_eq!(sizing.resolve().unwrap().0.backlog_bytes, 256 * MIB);
+        assert_eq!(sizing.resolve().unwrap().0.backlog_bytes, 224 * MIB);
         for (cgroup_mib, share_mib) in [(8_000, 400), (512, 192), (10, 62)] {
             sizing.cgroup_limit = Some(cgroup_mib * MIB);
             assert_eq!(sizing.resolve().unwrap().0.limit, share_mib * MIB);

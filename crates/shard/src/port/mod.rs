@@ -65,6 +65,7 @@ pub use producer::handle::{ProducerHandle, ReceiptPages, ReceiptQueue, Unattache
 pub use producer::publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras, Source};
 pub use producer::receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
 pub use producer::send_order::SendOrder;
+pub(crate) use producer::slot_memory::UNCOUNTED_SLOTS_MAX;
 pub(crate) use producer::spare_slots::SpareSlots;
 pub use producer::tail_sender::Outline;
 pub(crate) use ready::ReadyBits;

@@ -88,7 +88,7 @@ impl Shard {
         } else {
             Pressure::None
         };
-        let withheld = log.withheld_deliveries();
+        let withheld = log.shortage().withheld_deliveries();
         self.shared.memory.set_withheld_deliveries(withheld);
         self.consumers.pause_slow(pressure, |event| {
             let _ = self.broker.handle(event, now);

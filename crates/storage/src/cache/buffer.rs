@@ -7,6 +7,7 @@ use std::sync::Arc;
 use pelton_flow::Judged;
 use pelton_rings::{AlignedBytes, AtomicArc, Bodies};
 
+use crate::cache::copy_charge::CopyCharge;
 use crate::cache::record::{SharedBlock, meta_of};
 use crate::entry::{Encoding, EntryMeta, NewEntry, PAYLOAD_ALIGN, misalignment};
 use crate::page::{PAGE_BYTES, PageBuf};
@@ -45,13 +46,15 @@ enum Foreign {
     None,
     Read(AlignedBytes),
     Adopted(SharedBody),
+    /// No bytes. The buffer is a copy for one consumer, which counts until it is dropped.
+    Copied(CopyCharge),
 }
 
 impl Foreign {
     #[inline(always)]
     fn as_slice(&self) -> &[u8] {
         match self {
-            Foreign::None => &[],
+            Foreign::None | Foreign::Copied(_) => &[],
             Foreign::Read(pages) => pages.as_slice(),
             Foreign::Adopted(body) => body.bytes(),
         }
@@ -63,6 +66,7 @@ impl Foreign {
             Foreign::None => 0,
             Foreign::Read(pages) => pages.memory_bytes(),
             Foreign::Adopted(body) => body.capacity(),
+            Foreign::Copied(charge) => charge.bytes(),
         }
     }
 }
@@ -126,20 +130,20 @@ impl Judged for EntryAt<'_> {
 }
 
 impl EntryBuf {
-    pub(super) fn with_capacity(bytes: usize) -> EntryBuf {
+    /// Returns a buffer for up to `slots` entries with `bytes` in all.
+    pub(super) fn with_capacity(bytes: usize, slots: usize) -> EntryBuf {
         EntryBuf {
             data: Vec::with_capacity(bytes + PADDING_MAX),
-            metas: Vec::with_capacity((bytes / 64).clamp(4, SLOTS_MAX)),
+            metas: Vec::with_capacity(slots),
             foreign: None,
             shared: None,
             next: AtomicArc::default(),
         }
     }
 
-    /// Frees most of the room for metadata that its entries have not needed. Returns the bytes that stay.
+    /// Frees the room for metadata that its entries have not needed. Returns the bytes that stay.
     pub(super) fn shrink_metas(&mut self) -> usize {
-        // A power of two, so that a later use of the buffer cannot grow it beyond `SLOTS_MAX`.
-        self.metas.shrink_to(self.metas.len().next_power_of_two());
+        self.metas.shrink_to_fit();
         self.metas.capacity() * size_of::<EntryMeta>()
     }
 
@@ -176,6 +180,19 @@ impl EntryBuf {
             copy.push::<false>(&entry, &meta.position, meta.appended_ns);
             copy
         })
+    }
+
+    /// Returns a buffer with just the entries in `slots`, from slot 0 on.
+    pub(super) fn copy_of(&self, slots: Range<u32>) -> EntryBuf {
+        let mut copy = EntryBuf::with_room(slots.len(), self.totals(slots.clone()).1 as usize);
+        slots.for_each(|it| self.with_entry(it, |meta, payload| copy.push_copy(*meta, payload)));
+        copy
+    }
+
+    /// Keeps the `charge` of a copy until the buffer is dropped.
+    pub(super) fn with_charge(mut self, charge: CopyCharge) -> EntryBuf {
+        self.foreign = Some(Box::new(Foreign::Copied(charge)));
+        self
     }
 
     pub(super) fn of_block(block: SharedBlock) -> EntryBuf {
@@ -436,7 +453,7 @@ impl EntryBuf {
     #[inline]
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let free = self.data.capacity().wrapping_sub(self.data.len());
-        self.metas.len() < SLOTS_MAX && free >= bytes.wrapping_add(PADDING_MAX)
+        self.metas.len() < self.metas.capacity() && free >= bytes.wrapping_add(PADDING_MAX)
     }
 
     /// With `IN_REGISTERS`, the metadata is written first, so that the entry's fields are not spilled
@@ -519,6 +536,14 @@ impl EntryBuf {
     pub(crate) fn clear(&mut self) {
         self.data.clear();
         self.metas.clear();
+    }
+
+    /// Gives an empty buffer room for exactly `slots` entries again.
+    #[inline(always)]
+    pub(super) fn restore_slots(&mut self, slots: usize) {
+        if self.metas.capacity() != slots {
+            self.metas = Vec::with_capacity(slots);
+        }
     }
 
     /// Returns the total size of the payloads.

@@ -1,10 +1,11 @@
 //! Limits on entry memory, the parts into which they are divided, and the rule by which topics share one.
 
-use super::buffer::SLOTS_MAX;
-
 /// An entry or a buffer above this size is *large*: a few of them fill a limit. A read buffer of
 /// the default size is not.
 pub const LARGE_BYTES: usize = 260 << 10;
+
+/// Each topic of a cycle can have a partly used buffer at both ends, whose size does not fall with the limit.
+const OVERDRAFT_MIN: u64 = 1 << 20;
 
 /// The limits that a memory budget adds to those of [`crate::Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +13,8 @@ pub struct MemoryLimits {
     /// The backlog of memory topics, plus the entries of durable topics that have left the cache
     /// and are still held by deliveries.
     pub held_bytes: u64,
+    /// The memory beside `held_bytes` for entries of memory topics that must not wait for the backlog's limit.
+    pub overdraft_bytes: u64,
     /// The limit on the loan that the tail cache takes from `held_bytes`, less the bytes in use
     /// there. The loan keeps entries that a consumer is about to read.
     pub tail_loan_bytes: u64,
@@ -31,7 +34,7 @@ pub struct MemoryUse {
     pub tail: u64,
     /// Reads in flight or cached, and the entries that were copied out of them.
     pub reads: u64,
-    /// Entries of durable topics that only deliveries hold.
+    /// Entries of durable topics that only deliveries hold, and the copies that consumers have prefetched.
     pub deliveries: u64,
     /// Encoded entries that are not synced yet.
     pub writes: u64,
@@ -87,21 +90,25 @@ impl BacklogLimit {
         self.0 - self.reserve()
     }
 
-    /// The part that follow-ups may fill. It includes half of the reserve, so that jobs can still end
-    /// once plain sends have filled the rest.
+    /// The most payload that jobs may queue for their own workers. It includes half of the reserve, so that jobs can
+    /// still end once plain sends have filled the rest, and other topics go on once follow-ups have.
     #[must_use]
     pub fn follow_ups(self) -> u64 {
         self.0 - self.reserve() / 2
     }
 
-    /// Returns the size of a buffer for follow-ups of this many `bytes`. They share it, because a small
-    /// buffer is charged twice its size.
+    /// The [overdraft](MemoryLimits::overdraft_bytes) that goes with this limit.
     #[must_use]
-    pub fn follow_up_buffer(self, bytes: usize) -> usize {
-        let most = (self.reserve() / 4).min(256 << 10) as usize;
-        // A larger one would run out of slots first.
-        let filled = 1 << (bytes.max(1) * SLOTS_MAX).ilog2();
-        most.min(filled).max(bytes)
+    pub fn overdraft(self) -> u64 {
+        (self.0 / 4).max(OVERDRAFT_MIN)
+    }
+
+    /// The rule for entries that may exceed this limit by an `overdraft`.
+    pub(crate) fn with_overdraft(self, overdraft: u64) -> SharedMemoryLimit {
+        SharedMemoryLimit {
+            bytes: self.0.saturating_add(overdraft),
+            reserve: overdraft / 4,
+        }
     }
 
     /// The rule for a topic that adds to a lossless backlog.
@@ -113,7 +120,7 @@ impl BacklogLimit {
         }
     }
 
-    /// What lossy backlogs may always have together.
+    /// What lossy backlogs may have together, as far as the overdraft has room.
     #[must_use]
     pub fn lossy_share(self) -> u64 {
         self.0 / 4
@@ -180,6 +187,10 @@ impl HeldLimit {
 
     pub(crate) fn deliveries_min(self) -> u64 {
         self.0 / 8
+    }
+
+    pub(crate) fn copies(self) -> u64 {
+        self.0 / 16
     }
 
     pub(crate) fn deliveries_max(self) -> u64 {

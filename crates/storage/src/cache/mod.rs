@@ -2,6 +2,8 @@
 
 mod adopted;
 pub(crate) mod buffer;
+mod copies;
+mod copy_charge;
 pub(crate) mod eviction;
 pub(crate) mod keepers;
 pub(crate) mod limits;
@@ -10,13 +12,16 @@ mod pinned;
 pub(crate) mod pool;
 pub(crate) mod record;
 pub(crate) mod reserve;
+pub(crate) mod shortage;
 mod spare_reads;
 mod tail_limit;
+mod tight;
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use crate::cache::buffer::EntryBuf;
+use crate::cache::copies::Copies;
 use crate::cache::eviction::{BufKey, EvictionList, Need, NodeId, Read, STALE_NS};
 use crate::cache::keepers::KeeperBudget;
 use crate::cache::limits::{
@@ -24,7 +29,7 @@ use crate::cache::limits::{
 };
 use crate::cache::mapped::MappedBlocks;
 use crate::cache::pool::{
-    BufKind, BufPool, Fit, Overhead, adopted_charge, class_bytes, class_charge, class_for,
+    BufKind, BufPool, Fit, Overhead, adopted_charge, class_bytes, class_charge, class_holding,
     condensed_charge, shared_charge,
 };
 use crate::cache::record::Origin;
@@ -177,6 +182,10 @@ pub(crate) struct Cache {
     lent_bytes_safe: u64,
     /// The part of `held_max` that subscriptions have taken.
     tracking_bytes: u64,
+    /// The limit under which the present backlog was accepted, if tracking has lowered it since.
+    accepted_max: u64,
+    overdraft_bytes: u64,
+    copies: Copies,
     /// Deliveries that were refused for lack of memory.
     withheld: u64,
     /// An append was refused and waits for a `Room` event.
@@ -218,6 +227,9 @@ impl Cache {
             lent_bytes_max,
             lent_bytes_safe: backlog_max.deliveries().min(lent_bytes_max),
             tracking_bytes: 0,
+            accepted_max: 0,
+            overdraft_bytes: backlog_max.overdraft(),
+            copies: Copies::default(),
             withheld: 0,
             starved: false,
             spare_bytes: 0,
@@ -234,6 +246,7 @@ impl Cache {
     pub(crate) fn set_limits(&mut self, limits: &MemoryLimits) {
         self.pool.set_limits(limits);
         self.tail_limit.loan_bytes = limits.tail_loan_bytes;
+        self.overdraft_bytes = limits.overdraft_bytes;
         self.set_held_max(HeldLimit(limits.held_bytes));
     }
 
@@ -244,6 +257,7 @@ impl Cache {
     }
 
     pub(crate) fn set_tracking_bytes(&mut self, bytes: u64) {
+        self.accepted_max = self.accepted_bytes_max().min(self.backlog_bytes / 7 * 8);
         self.tracking_bytes = bytes;
         let left = self.held_max.0.saturating_sub(bytes);
         self.backlog_bytes_open = BacklogLimit(left.min(self.backlog_max.0)).open();
@@ -407,7 +421,7 @@ impl Cache {
             .iter()
             .map(|meta| meta.payload_bytes() as usize + buffer::PADDING_MAX)
             .sum();
-        let (mut entries, class) = self.pool.take(class_for(total), Fit::Loose);
+        let (mut entries, class) = (self.pool).take(class_holding(metas.len(), total), Fit::Loose);
         let inner = unshared(&mut entries);
         for meta in metas {
             let start = (meta.offset - meta.properties_bytes) as usize;
@@ -468,6 +482,12 @@ impl Cache {
             BufKind::Reserved => self.reserves.put(entries),
             _ => self.pool.put(entries, kind),
         }
+    }
+
+    /// Returns whether the open buffers of durable topics take half as much as the tail cache may.
+    #[inline(always)]
+    pub(crate) fn has_many_open_stored(&self) -> bool {
+        self.pool.open_stored_bytes() > self.tail_limit.own_bytes / 2
     }
 
     /// See [`TailLimit::has_loan`].
@@ -567,6 +587,11 @@ impl Cache {
         self.backlog_max
     }
 
+    /// See [`crate::Shortage::accepted_limit`].
+    fn accepted_bytes_max(&self) -> u64 {
+        self.backlog_memory().1.max(self.accepted_max)
+    }
+
     fn backlog_limit(&self) -> BacklogLimit {
         BacklogLimit(self.backlog_memory().1)
     }
@@ -658,10 +683,6 @@ impl Cache {
         has_room
     }
 
-    pub(crate) fn withheld(&self) -> u64 {
-        self.withheld
-    }
-
     /// Reclaims dropped buffers and checks for room. After a refusal, a `Room` event follows.
     pub(crate) fn make_backlog_room(
         &mut self,
@@ -701,9 +722,9 @@ impl Cache {
     pub(crate) fn memory_use(&self) -> MemoryUse {
         MemoryUse {
             backlog: self.backlog_bytes + self.reserves.total_bytes(Home::Memory),
-            tail: self.eviction.tail_bytes() + self.pinned_bytes,
+            tail: self.eviction.tail_bytes() + self.pinned_bytes + self.pool.open_stored_bytes(),
             reads: self.pool.read_bytes() + self.eviction.copy_bytes(),
-            deliveries: self.pool.lent_stored_bytes(),
+            deliveries: self.pool.lent_stored_bytes() + self.copies.bytes(),
             writes: 0,
             index: 0,
             free: self.pool.free_bytes(),

@@ -7,7 +7,7 @@
 use super::buffer::PADDING_MAX;
 use super::eviction::BufKey;
 use super::mapped::MappedBlocks;
-use super::pool::{BufKind, CLASS_GROW_MAX, Fit, class_for, shared_charge};
+use super::pool::{BufKind, CLASS_GROW_MAX, Fit, class_holding, shared_charge};
 use super::record::Origin;
 use super::{Cache, FrozenBuf, Spare, unshared};
 use crate::entry::TopicSlot;
@@ -70,7 +70,8 @@ impl Cache {
     ) -> FrozenBuf {
         let (entries, slots) = (block.entries(), block.slot_of(first)..block.slots().end);
         let bytes = entries.totals(slots.clone()).1 as usize + slots.len() * PADDING_MAX;
-        let (mut copy, class) = (self.pool).take(class_for(bytes).min(CLASS_GROW_MAX), Fit::Loose);
+        let class = class_holding(slots.len(), bytes).min(CLASS_GROW_MAX);
+        let (mut copy, class) = self.pool.take(class, Fit::Loose);
         let inner = unshared(&mut copy);
         for at in slots {
             if !inner.has_room(entries.body(at).len()) {

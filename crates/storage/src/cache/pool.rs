@@ -27,10 +27,18 @@ pub(crate) fn class_for(bytes: usize) -> u8 {
     ((bits - CLASS_BITS_MIN) as u8).min(CLASSES as u8 - 1)
 }
 
-/// Returns the smallest class that holds `bytes`, and whose charge covers the metadata of that many
-/// `entries`. For tiny entries, the metadata sets the class.
+/// Returns the smallest class that holds `bytes`, and that many `entries` as far as any class does. For tiny
+/// entries, the metadata sets the class.
+#[inline(always)]
 pub(crate) fn class_holding(entries: usize, bytes: usize) -> u8 {
-    class_for(bytes.max(entries * size_of::<EntryMeta>()))
+    class_for(bytes.max((entries.min(SLOTS_MAX) + 1) * size_of::<EntryMeta>()))
+}
+
+/// Returns the number of entries whose metadata [`class_charge`] covers. The room of one more is left for the
+/// buffer's own fields.
+#[inline(always)]
+fn class_slots(class: u8) -> usize {
+    (class_bytes(class) / size_of::<EntryMeta>() - 1).min(SLOTS_MAX)
 }
 
 pub(crate) const fn class_bytes(class: u8) -> usize {
@@ -82,6 +90,8 @@ pub(crate) struct BufPool {
     shells: Vec<Arc<EntryBuf>>,
     /// Likewise for adopted bodies. They have room for the metadata of one entry.
     carriers: Vec<Arc<EntryBuf>>,
+    /// The buffers of durable topics that still take entries. They join the tail cache when they are frozen.
+    open_stored_bytes: u64,
     lent: VecDeque<Lent>,
     lent_bytes: u64,
     /// The part of `lent_bytes` that belongs to durable topics.
@@ -176,6 +186,7 @@ impl BufPool {
             free_bytes_max,
             shells: Vec::new(),
             carriers: Vec::new(),
+            open_stored_bytes: 0,
             lent: VecDeque::new(),
             lent_bytes: 0,
             lent_stored_bytes: 0,
@@ -216,7 +227,22 @@ impl BufPool {
                 break;
             }
         }
-        (Arc::new(EntryBuf::with_capacity(class_bytes(class))), class)
+        let new = EntryBuf::with_capacity(class_bytes(class), class_slots(class));
+        (Arc::new(new), class)
+    }
+
+    /// Counts a durable topic's buffer of this class as open, or no longer.
+    #[inline(always)]
+    pub(crate) fn count_open_stored(&mut self, class: u8, is_open: bool) {
+        self.open_stored_bytes = match is_open {
+            true => self.open_stored_bytes.wrapping_add(class_charge(class)),
+            false => self.open_stored_bytes.wrapping_sub(class_charge(class)),
+        };
+    }
+
+    #[inline(always)]
+    pub(super) fn open_stored_bytes(&self) -> u64 {
+        self.open_stored_bytes
     }
 
     /// Allocates the blocks that a few busy tails need, and touches those and all later ones.
@@ -498,7 +524,11 @@ impl BufPool {
                 self.recycled_backlog = self.recycled_backlog.wrapping_add(class_charge(class));
                 class
             }
-            BufKind::TailCache(class) => class,
+            BufKind::TailCache(class) => {
+                // It may have been shrunk for a loan, or have taken the many entries of a read.
+                inner.restore_slots(class_slots(class));
+                class
+            }
             BufKind::Adopted | BufKind::AdoptedStored => {
                 self.recycle_adopted(buf, kind);
                 return Ok(());
@@ -526,18 +556,23 @@ pub enum Overhead {
     Nominal,
     /// All the memory that they take if no two of them are adjacent.
     Actual,
+    /// All the memory that they take if they are consecutive.
+    Adjacent,
 }
 
 impl Overhead {
     /// Returns the charge of a condensed buffer whose entries have `bytes` of payload.
-    pub(crate) fn charge(self, entries: u64, bytes: u64) -> u64 {
+    #[must_use]
+    pub fn charge(self, entries: u64, bytes: u64) -> u64 {
         const NOMINAL_BYTES: u64 = 32;
         /// The record of a run in its topic's list of buffers.
-        const RUN_BYTES: usize = 64;
-        const ACTUAL_BYTES: u64 = (size_of::<EntryMeta>() + PADDING_MAX + RUN_BYTES) as u64;
+        const RUN_BYTES: u64 = 64;
+        const ENTRY_BYTES: u64 = (size_of::<EntryMeta>() + PADDING_MAX) as u64;
+        const BUFFER_BYTES: u64 = size_of::<EntryBuf>() as u64;
         match self {
             Overhead::Nominal => bytes + entries * NOMINAL_BYTES,
-            Overhead::Actual => bytes + entries * ACTUAL_BYTES + size_of::<EntryBuf>() as u64,
+            Overhead::Actual => bytes + entries * (ENTRY_BYTES + RUN_BYTES) + BUFFER_BYTES,
+            Overhead::Adjacent => bytes + entries * ENTRY_BYTES + RUN_BYTES + BUFFER_BYTES,
         }
     }
 }

@@ -2,12 +2,16 @@
 
 use crate::cache::Home;
 use crate::cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse};
+use crate::cache::shortage::Shortage;
 use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::topic::reads::Place;
 
 /// The free blocks with which a prepared log starts, if its budget allows.
 const PREPARED_BLOCK_BYTES: u64 = 4 << 20;
+
+/// Follow-ups share a buffer of this size, so that few of them cause a count of the backlog.
+const FOLLOW_UP_BUFFER_BYTES: usize = 32 << 10;
 
 impl Log {
     /// Applies the limits of a memory budget.
@@ -63,12 +67,15 @@ impl Log {
     }
 
     /// Like [`Log::memory_use`], without the parts of free blocks that were never written, and with the
-    /// buffers of large commits. The backlog still includes [those of each topic](Log::untouched_bytes).
+    /// buffers of commits. The backlog still includes [those of each topic](Log::untouched_bytes).
     #[must_use]
     pub fn resident_memory(&self) -> MemoryUse {
         let mut memory = self.memory_use();
         memory.free -= self.topics.cache().untouched_free_bytes();
-        memory.free += (self.store.as_ref()).map_or(0, |it| it.writer().buffer_bytes());
+        if let Some(store) = &self.store {
+            memory.free += store.writer().buffer_bytes();
+            memory.writes += store.writer().small_buffer_bytes();
+        }
         memory
     }
 
@@ -119,9 +126,17 @@ impl Log {
 
     /// Makes room in a memory topic for an entry of `bytes`, regardless of the backlog's limit. Call it
     /// only after an append of that entry was refused for lack of memory.
-    pub fn overdraw(&mut self, slot: TopicSlot, bytes: usize) {
+    ///
+    /// Follow-ups share that buffer. Once it is full or read, they take only the memory that they need.
+    pub fn overdraw(&mut self, slot: TopicSlot, bytes: usize, is_follow_up: bool) {
         debug_assert!(!self.topics.durability(slot).is_stored());
-        self.topics.overdraw(slot, bytes);
+        if is_follow_up {
+            self.topics
+                .overdraw(slot, bytes.max(FOLLOW_UP_BUFFER_BYTES));
+            self.topics.with_cache(slot).0.buffers_mut().tighten_open();
+        } else {
+            self.topics.overdraw(slot, bytes);
+        }
     }
 
     /// Returns the bytes that only deliveries hold, and their limit. Durable topics share one limit
@@ -158,9 +173,9 @@ impl Log {
         bytes <= LARGE_BYTES || cache.admit_large_delivery(home, may_use_reserve)
     }
 
-    /// Returns how often [`Log::admit_delivery`] has refused.
+    /// Returns the rules that apply while memory is short.
     #[must_use]
-    pub fn withheld_deliveries(&self) -> u64 {
-        self.topics.cache().withheld()
+    pub fn shortage(&self) -> Shortage<'_> {
+        Shortage(self.topics.cache())
     }
 }

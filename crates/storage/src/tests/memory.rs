@@ -239,7 +239,7 @@ fn an_overdraft_makes_room_for_one_entry() {
     log.append(first, &large, 9).unwrap();
     log.append(second, &large, 9).unwrap();
     assert_eq!(log.append(third, &large, 9), Err(Refused::NoMemory));
-    log.overdraw(third, body.len());
+    log.overdraw(third, body.len(), false);
     log.append(third, &large, 9).unwrap();
     assert_eq!(log.append(third, &large, 9), Err(Refused::NoMemory));
 }

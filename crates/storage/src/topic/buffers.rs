@@ -47,6 +47,8 @@ pub(crate) struct Buffers {
     open_first: u64,
     open_before: Totals,
     open_class: u8,
+    /// Whether the entries of `open` are [copied tightly](Cache::copy_tightly) instead of being frozen in it.
+    is_open_tight: bool,
     /// Size class of the next buffer, adapted to the traffic per turn.
     next_class: u8,
     frozen: VecDeque<Frozen>,
@@ -98,6 +100,15 @@ impl Buffers {
         needed.min(self.next_class).max(class_for(bytes))
     }
 
+    /// Like [`Buffers::tight_class`], but each commit's entries start in the smallest buffer.
+    #[cold]
+    pub(super) fn least_class(&self, bytes: usize) -> u8 {
+        match self.open.is_empty() {
+            true => class_for(bytes),
+            false => self.tight_class(bytes),
+        }
+    }
+
     #[inline(always)]
     pub(super) fn push<const IN_REGISTERS: bool>(
         &mut self,
@@ -125,7 +136,10 @@ impl Buffers {
         unshared(&mut shell).swap(&mut self.open);
         self.shell = Some(shell);
         (self.open_first, self.open_before, self.open_class) = (first, before, class);
-        if !durable {
+        if durable {
+            pool.count_open_stored(class, true);
+        } else {
+            self.is_open_tight = false;
             self.charged = self.charged.wrapping_add(class_charge(class));
         }
         class
@@ -137,7 +151,9 @@ impl Buffers {
         if let Some(mut shell) = self.shell.take() {
             unshared(&mut shell).swap(&mut self.open);
             pool.put(shell, self.open_kind(durable));
-            if !durable {
+            if durable {
+                pool.count_open_stored(self.open_class, false);
+            } else {
                 self.charged = self.charged.wrapping_sub(class_charge(self.open_class));
             }
         }
@@ -157,21 +173,46 @@ impl Buffers {
         if self.open.is_empty() {
             return;
         }
+        if self.is_open_tight {
+            return self.freeze_tightly(cache);
+        }
         let Some(mut shell) = self.shell.take() else {
             return;
         };
         self.next_class = if full {
             (self.open_class + 1).min(CLASS_GROW_MAX)
         } else {
-            let wanted = class_for(self.open.data_bytes().saturating_mul(2)).min(CLASS_GROW_MAX);
+            let (entries, bytes) = (self.open.len() as usize, self.open.data_bytes());
+            let wanted = class_holding(2 * entries, bytes.saturating_mul(2)).min(CLASS_GROW_MAX);
             // The pool may have given a larger buffer than was asked for. Falling from `open_class`
             // would ask for a large one again, and so on for as long as the pool has any.
             wanted.max(self.next_class.saturating_sub(1))
         };
         unshared(&mut shell).swap(&mut self.open);
+        if durable {
+            cache.pool_mut().count_open_stored(self.open_class, false);
+        }
         let (first, before) = (self.open_first, self.open_before);
         let buf = cache.freeze(BufKey { slot, first }, shell, self.open_kind(durable));
         self.push_frozen(buf, before);
+    }
+
+    /// Makes a memory topic's open buffer give way to tight copies when it is frozen.
+    pub(crate) fn tighten_open(&mut self) {
+        self.is_open_tight = true;
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn freeze_tightly(&mut self, cache: &mut Cache) {
+        let copies = cache.copy_tightly(&self.open, self.open_first);
+        self.discard_open(false, cache.pool_mut());
+        let mut before = self.open_before;
+        for buf in copies {
+            let (messages, bytes) = buf.entries().totals(buf.slots());
+            self.push_adopted(buf, before);
+            before = before + Totals { messages, bytes };
+        }
     }
 
     /// Freezes or discards the open buffer, so that the next entry can be in a buffer of its own.
@@ -180,7 +221,7 @@ impl Buffers {
         self.discard_open(durable, cache.pool_mut());
     }
 
-    /// Adds the next entry, which the cache has adopted. There must be no open buffer.
+    /// Adds the next entries, which the cache has adopted or copied. There must be no open buffer.
     pub(super) fn push_adopted(&mut self, buf: FrozenBuf, before: Totals) {
         assert!(self.tail.is_none(), "the shared tail is open");
         self.charged = self.charged.wrapping_add(buf.backlog_charge());

@@ -582,12 +582,15 @@ impl Topics {
     #[inline(never)]
     fn grow_tail(&mut self, slot: TopicSlot, bytes: usize) {
         let buffers = &mut self.rows[slot.0 as usize].state_or_default().buffers;
-        let class = buffers.next_class(bytes);
+        // A buffer cannot be evicted before its commit, and thousands of topics can each have a few entries in one.
+        let size = match self.cache.has_many_open_stored() {
+            true => (buffers.least_class(bytes), Fit::Exact),
+            false => (buffers.next_class(bytes), Fit::Loose),
+        };
         buffers.freeze(slot, true, true, &mut self.cache);
         self.evict_tail_cache();
         let state = self.rows[slot.0 as usize].state_or_default();
-        let (size, pool) = ((class, Fit::Loose), self.cache.pool_mut());
-        (state.buffers).open(size, state.end, state.totals, true, pool);
+        (state.buffers).open(size, state.end, state.totals, true, self.cache.pool_mut());
     }
 
     #[inline(always)]

@@ -83,6 +83,10 @@ impl BufferedWriter {
         self.oversized.resident_bytes()
     }
 
+    pub(super) fn spare_bytes(&self) -> u64 {
+        self.spare.iter().map(|it| it.capacity() as u64).sum()
+    }
+
     /// Returns the buffer for the block of a batch.
     pub(super) fn take_block_buffer(&mut self, len: usize) -> PageBuf {
         match len > self.spare_bytes_max {

@@ -31,6 +31,8 @@ pub(super) struct DirectWriter {
     supply: HugeSupply,
     /// The buffers with huge pages, wherever they are. They are never freed.
     huge_buffers: usize,
+    /// The other buffers of the usual size that are staged or in flight.
+    small_in_use: usize,
     oversized: Oversized,
 }
 
@@ -63,6 +65,12 @@ impl DirectWriter {
     pub(super) fn huge_bytes(&self) -> u64 {
         (self.huge_buffers * self.bytes_max + self.supply.ordered_bytes()) as u64
             + self.oversized.resident_bytes()
+    }
+
+    /// Returns the size of the other buffers of the usual size.
+    pub(super) fn small_bytes(&self) -> u64 {
+        let spares = self.spare.iter().filter(|it| !it.is_huge()).count();
+        ((spares + self.small_in_use) * self.bytes_max) as u64
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -99,6 +107,7 @@ impl DirectWriter {
                 true => self.oversized.take(len),
                 false => (self.spare.pop()).unwrap_or_else(|| PageBuf::new(self.bytes_max)),
             };
+            self.small_in_use += usize::from(len <= self.bytes_max && !self.buffer.is_huge());
         }
         self.buffer.set_len(from + len);
         let space = &mut self.buffer.as_mut_slice()[from..];
@@ -141,6 +150,7 @@ impl DirectWriter {
         if buffer.capacity() > self.bytes_max {
             return self.oversized.put(buffer, len);
         }
+        self.small_in_use = (self.small_in_use).saturating_sub(usize::from(!buffer.is_huge()));
         if len >= LARGE_BYTES && !buffer.is_huge() && self.huge_buffers < SPARES_MAX {
             self.supply.order(self.bytes_max, 1);
         }

@@ -198,6 +198,11 @@ impl Writer {
         self.direct.huge_bytes() + self.buffered.oversized_bytes()
     }
 
+    /// Returns the size of their other buffers, of which small commits touch only a part.
+    pub(crate) fn small_buffer_bytes(&self) -> u64 {
+        self.direct.small_bytes() + self.buffered.spare_bytes()
+    }
+
     pub(crate) fn request_barrier(&mut self) {
         self.schedule.barrier = true;
     }

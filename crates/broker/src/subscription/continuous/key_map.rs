@@ -83,6 +83,11 @@ impl<V: Copy> KeyMap<V> {
         (self.blocks.last()).map_or(0, |it| (self.blocks.len() - 1) * BLOCK_ENTRIES + it.len())
     }
 
+    /// Returns its memory, without the allocations of long keys.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.len() * size_of::<Entry<V>>() + self.buckets.capacity() * size_of::<u32>()
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<V> {
         let index = self.find(key, (self.hash_of)(key))?;
         Some(self.entry(index).value)

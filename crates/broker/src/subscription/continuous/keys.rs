@@ -42,6 +42,10 @@ impl KeyTable {
         }
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.last.memory_bytes() + self.superseded.capacity() * size_of::<MessageAt>()
+    }
+
     pub(super) fn last(&self, key: &[u8]) -> Option<MessageAt> {
         self.last.get(key)
     }

@@ -64,6 +64,10 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
+    pub(crate) fn key_table_bytes(&self) -> usize {
+        self.keys.memory_bytes()
+    }
+
     pub(crate) fn sweeps_mut(&mut self) -> &mut Sweeps {
         &mut self.sweeps
     }

@@ -1,10 +1,13 @@
 //! Dispatch while unread deliveries fill their part of the memory budget.
 //!
-//! Small entries keep flowing in short passes. Large ones wait, except that a consumer which has
-//! acked all that it can may use a reserve. So stalled consumers do not stop those that work. An
-//! application that asks for an entry always gets it: it may need more before it acks any.
+//! Small entries keep flowing in short passes. A handle gets a small share of them as a copy, and then nothing
+//! until its application asks for more. Large ones wait, except that a consumer which has acked all that it can may
+//! use a reserve. So stalled consumers do not stop those that work. An application that asks for an entry always
+//! gets it: it may need more before it acks any.
 
-use pelton_storage::TopicSlot;
+use std::sync::Arc;
+
+use pelton_storage::{EntryBuf, Overhead, TopicSlot};
 
 use super::Pass;
 use crate::api::{MemoryPart, Reason};
@@ -15,10 +18,42 @@ use crate::subscription::info::TopicInfo;
 /// The size of a pass, which bounds what one more stalled consumer can hold.
 const PASS_BYTES_MAX: u64 = 64 << 10;
 
+/// About what an entry takes in a copy beside its payload.
+const ENTRY_BYTES: u64 = 128;
+
 /// Returns whether deliveries exceed the limit that applies to this topic.
 fn is_short(slot: TopicSlot, cx: &Ctx) -> bool {
     let (used, limit) = cx.log.delivery_memory(slot);
     used > limit
+}
+
+/// Replaces a handle's run of `count` entries with `bytes` by a copy if memory is short, and stops further
+/// deliveries once that handle has its share.
+#[cold]
+#[inline(never)]
+pub(super) fn ration(
+    (slot, port): (TopicSlot, Port),
+    (block, first_slot): (&mut Arc<EntryBuf>, &mut u32),
+    (count, bytes): (u32, u64),
+    cx: &mut Ctx,
+) {
+    if !is_short(slot, cx) || !cx.consumers[port].is_handle() {
+        return;
+    }
+    if let Some(copy) = cx
+        .log
+        .shortage()
+        .copy_run(block, *first_slot..*first_slot + count)
+    {
+        (*block, *first_slot) = (Arc::new(copy), 0);
+    }
+    let (consumer, bytes) = (
+        &mut cx.consumers[port],
+        Overhead::Adjacent.charge(count.into(), bytes),
+    );
+    if consumer.count_prefetched(bytes) >= cx.log.shortage().prefetch_share() {
+        cx.effects.extend(consumer.await_demand());
+    }
 }
 
 /// The entry that waits for memory, if any.
@@ -54,6 +89,11 @@ impl MemoryWait {
         let earlier = self.0.take();
         if consumer.account().is_asking() || cx.log.admit_delivery(slot, ordinal, is_working) {
             pass.limit_bytes(PASS_BYTES_MAX);
+            if consumer.is_handle() {
+                let share = cx.log.shortage().prefetch_share();
+                pass.limit_bytes(share);
+                pass.entries_left = pass.entries_left.min(share / ENTRY_BYTES);
+            }
             return true;
         }
         // Nothing signals that a consumer has dropped a buffer.

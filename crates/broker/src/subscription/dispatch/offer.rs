@@ -18,7 +18,7 @@ use pelton_flow::{Budget, Bytes, Entries, Judge, Judgement, Messages};
 use pelton_storage::{EntryAt, EntryBuf, TailRun};
 
 use super::key_shared::hash_of;
-use super::{Candidate, OfferOutcome, Pass, copies};
+use super::{Candidate, OfferOutcome, Pass, copies, memory};
 use crate::api::{AckSet, Chunk, Effect, Run};
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -127,6 +127,10 @@ impl Subscription {
             messages: taken.messages,
             bytes: taken.bytes,
         };
+        if cx.log.is_short_for_deliveries() {
+            let run = (&mut found.block, &mut found.first_slot);
+            memory::ration((self.slot(), port), run, (taken.count, taken.bytes), cx);
+        }
         self.hand_over(candidate, (found, taken), port, pass, cx);
         outcome
     }

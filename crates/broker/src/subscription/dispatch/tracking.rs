@@ -151,7 +151,7 @@ impl Subscription {
     pub(crate) fn key_table_bytes(&self) -> usize {
         match &self.selector {
             Selector::KeyShared(order) => order.table_bytes(),
-            _ => 0,
+            _ => self.compactor().map_or(0, |it| it.key_table_bytes()),
         }
     }
 }

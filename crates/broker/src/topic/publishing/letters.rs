@@ -72,7 +72,7 @@ impl Topics {
                     (self[id].gate.turns.get_or_insert_default()).on_letter(false, end);
                 }
                 Verdict::Waits(_) | Verdict::Passes => {
-                    cx.log.overdraw(slot, entry.payload_bytes());
+                    cx.log.overdraw(slot, entry.payload_bytes(), false);
                     appended = cx.log.append_except(slot, &entry, skipping, cx.now.mono_ns);
                     self[id].after_overdraft(subs, cx);
                 }

@@ -531,11 +531,7 @@ impl Producers {
         match verdict {
             Verdict::Passes => {
                 let (is_follow_up, state) = (origin.is_follow_up(), &mut topics[topic]);
-                let bytes = match is_follow_up {
-                    true => cx.log.backlog_max().follow_up_buffer(new.payload_bytes()),
-                    false => new.payload_bytes(),
-                };
-                cx.log.overdraw(state.info.slot, bytes);
+                (cx.log).overdraw(state.info.slot, new.payload_bytes(), is_follow_up);
                 (state.gate.turns.iter_mut()).for_each(|it| it.on_overdraft(is_follow_up));
                 let handled = self.publish_checked(id, entry, topics, subs, cx);
                 topics[topic].after_overdraft(subs, cx);

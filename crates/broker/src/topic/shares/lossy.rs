@@ -84,7 +84,7 @@ impl Topics {
         let held = cx.log.memory_bytes_of(self[waiting].info.slot);
         let mut census = self.census(waiting, subs, cx);
         let is_enough = |census: &Census, freed| {
-            census.lossy_bytes() - freed <= census.stated.lossy_share()
+            census.lossy_bytes() - freed <= census.lossy_share()
                 || census.has_room(held, bytes, freed)
         };
         while !is_enough(&census, 0) {

@@ -10,13 +10,14 @@
 //! | [Compacted views](views) | Tombstones, and sweeps of superseded values | New keys are refused at a bound |
 //!
 //! No kind waits for another that the program could not free. Where the other kinds hold the memory, an
-//! entry therefore *overdraws* the limit, within the parts that [`BacklogLimit`] names.
+//! entry therefore *overdraws* the limit, as does one for which an ack waits. All of those share one
+//! [overdraft](pelton_storage::Shortage::overdraft), which lies inside the shard's memory limit.
 
 mod lossy;
 mod views;
 
 use pelton_metrics::Warning;
-use pelton_storage::{BacklogLimit, Log, NewEntry, TopicSlot};
+use pelton_storage::{BacklogLimit, Log, NewEntry, SharedMemoryLimit, TopicSlot};
 
 use self::lossy::LossyBacklog;
 use super::{Room, Topic, Topics};
@@ -72,6 +73,9 @@ struct Census {
     /// waits depend on the first. What is dropped or refused follows the second.
     limit: BacklogLimit,
     stated: BacklogLimit,
+    /// See [`pelton_storage::Shortage::accepted_limit`].
+    accepted: BacklogLimit,
+    overdraft: SharedMemoryLimit,
     lossless: u64,
     /// Trimmed entries that consumers still hold.
     lent: u64,
@@ -89,11 +93,27 @@ impl Census {
         self.lossy.iter().map(LossyBacklog::bytes).sum()
     }
 
+    /// Returns the memory that counts and that the shard cannot drop.
+    fn kept_bytes(&self) -> u64 {
+        self.lossless + self.views + (self.lent + self.unclaimed).min(self.limit.unackable_max())
+    }
+
     /// Returns whether a buffer of `bytes` fits the limit itself, once lossy backlogs have `freed` some.
     fn has_room(&self, held: u64, bytes: u64, freed: u64) -> bool {
-        let kept = (self.lent + self.unclaimed).min(self.limit.unackable_max());
-        let used = self.lossless + kept + self.views + self.lossy_bytes() - freed;
+        let used = self.kept_bytes() + self.lossy_bytes() - freed;
         self.limit.shared().has_room(used, held, bytes)
+    }
+
+    /// Returns whether the overdraft has room for a lossless backlog that has `held` to take `bytes`. Any topic may
+    /// have one entry. Lossy backlogs do not count, because they [give way](Census::lossy_share).
+    fn may_overdraw(&self, held: u64, bytes: u64) -> bool {
+        held == 0 || self.overdraft.has_room(self.kept_bytes(), held, bytes)
+    }
+
+    /// Returns what the lossy backlogs may have together.
+    fn lossy_share(&self) -> u64 {
+        let left = self.overdraft.bytes.saturating_sub(self.kept_bytes());
+        self.stated.lossy_share().min(left)
     }
 
     /// Returns whether a lossless backlog that has `held` may take a buffer of `bytes`.
@@ -109,18 +129,19 @@ impl Census {
         let room = self.limit.open().saturating_sub(self.lossless + others);
         let unackable = others + self.lossy_bytes().min(room);
         let used = self.lossless + unackable.min(self.limit.unackable_max());
-        self.limit.shared().has_room(used, held, bytes)
+        self.limit.shared().has_room(used, held, bytes) && self.may_overdraw(held, bytes)
     }
 
-    /// Returns whether a follow-up of `bytes` may be added to a topic that holds `unneeded` memory.
+    /// Returns whether a follow-up of `bytes` for a job's own workers may be added to a topic that holds `unneeded`
+    /// memory.
     ///
     /// That memory, and what is lent, may be freed only after the jobs that wait for their follow-ups
-    /// have ended. So it does not count, up to half of the limit.
+    /// have ended. So it counts only in the overdraft.
     fn admits_follow_up(&self, unneeded: u64, bytes: u64) -> bool {
         let unackable =
             (self.unclaimed + self.views + self.lossy_bytes()).min(self.limit.unackable_max());
-        let needed = self.lossless.saturating_sub(unneeded.min(self.limit.0 / 2));
-        needed + unackable + bytes <= self.limit.follow_ups()
+        let needed = self.lossless.saturating_sub(unneeded);
+        needed + unackable + bytes <= self.accepted.follow_ups()
     }
 }
 
@@ -134,7 +155,7 @@ impl Topics {
     ///
     /// If the entries whose acks wait for this one fill the backlog, holding it would be a deadlock. So an
     /// output may exceed the limit by one entry if its destination has nothing left to ack. The topic of
-    /// a follow-up is never empty, so that may use a part of the reserve instead.
+    /// a follow-up is never empty, so that uses the overdraft instead.
     #[cold]
     pub(super) fn make_room(
         &mut self,
@@ -173,7 +194,7 @@ impl Topics {
         let census = self.cut_lossy_backlogs(id, bytes, subs, cx);
         self.sweep_views(&census, subs, cx);
         let used = census.lossy_bytes() + if is_feed { bytes } else { 0 };
-        self.shares.lossy_credit = census.stated.lossy_share().saturating_sub(used);
+        self.shares.lossy_credit = census.lossy_share().saturating_sub(used);
         let topic = &self[id];
         let is_lossless = topic.subs_in(subs).any(|it| it.is_lossless()) || !topic.has_share(subs);
         let held = topic.lossless_bytes(subs, &cx.log);
@@ -184,8 +205,8 @@ impl Topics {
             || match origin {
                 Origin::Send => false,
                 Origin::Output => is_drained,
-                // It gets all that a follow-up can get, which is more than plain sends can ever fill.
-                Origin::Cycle => census.admits_follow_up(u64::MAX, bytes),
+                // Plain sends to the other topics of the cycle can fill the reserve, but not the overdraft.
+                Origin::Cycle => census.may_overdraw(held, bytes),
                 Origin::FollowUp => {
                     let lossless = topic.subs_in(subs).filter(|it| it.is_lossless());
                     let (slot, log) = (topic.info.slot, &cx.log);
@@ -193,8 +214,8 @@ impl Topics {
                         let entries = it.cursor().backlog_entries(log.end(slot), u64::MAX);
                         it.cursor().backlog_bytes(slot, log).0 + ENTRY_BYTES * entries
                     });
-                    census
-                        .admits_follow_up(held.saturating_sub(needed.max().unwrap_or(held)), bytes)
+                    let unneeded = held.saturating_sub(needed.max().unwrap_or(held));
+                    census.admits_follow_up(unneeded, bytes) && census.may_overdraw(held, bytes)
                 }
             };
         if is_lossless && !is_admitted {
@@ -220,6 +241,8 @@ impl Topics {
         let mut census = Census {
             limit: BacklogLimit(limit),
             stated: log.backlog_max(),
+            accepted: log.shortage().accepted_limit(),
+            overdraft: log.shortage().overdraft(),
             lossless: used.saturating_sub(lent + unclaimed),
             lent,
             unclaimed,

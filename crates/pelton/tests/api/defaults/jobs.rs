@@ -280,6 +280,16 @@ fn three_workers_in_a_cycle_drain_a_full_memory() {
 }
 
 #[test]
+fn three_workers_in_a_cycle_drain_a_small_memory() {
+    drain_a_full_memory(3, 1 << 20, 1_000, 1);
+}
+
+#[test]
+fn five_workers_in_a_cycle_drain_a_small_memory_that_bursts_keep_full() {
+    drain_a_full_memory(5, 1 << 20, 600, 100);
+}
+
+#[test]
 fn a_quota_holds_again_once_the_other_workers_of_a_cycle_have_stopped() {
     let mut it = Fixture::new(Memory);
     let [(a, to_a), (b, to_b)] = ["a", "b"].map(|name| it.destination(name, Memory));

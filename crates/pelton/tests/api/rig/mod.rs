@@ -41,7 +41,7 @@ use std::thread::available_parallelism;
 use pelton::Engine;
 use pelton::simulation::Simulation;
 
-use self::check::Checker;
+use self::check::{Checker, Weighed};
 use self::event::Moment;
 use self::judge::Judge;
 use self::marks::Marks;
@@ -100,7 +100,12 @@ fn run(seed: u64, preset: Preset, marks: &mut Marks) {
         let mut run = Run::start(&world, &mut judge, marks, round == 0);
         run.take_random_steps();
         if let Some(&ending) = endings.next() {
+            // The report takes a few turns, so most kills come without one.
+            let is_weighed =
+                ending == Ending::Kill && !run.is_killed && (seed / 2 + round) % 2 == 0;
+            let weighed = is_weighed.then(|| Weighed::new(&mut run.process));
             run.end(ending);
+            weighed.into_iter().for_each(|it| it.check(&plan));
             continue;
         }
         if !plan.reads_backlogs {

@@ -287,6 +287,7 @@ fn jobs_with_follow_ups_drain_a_full_memory_topic() {
         (4, 50, 2_000, 1, 1_500),
         (4, 3, 200, 1, 200),
         (4, 0, 100, 1, 100),
+        (4, 0, 14, 1, 14),
     ] {
         let mut f = Fixture::subscribed(Engine::simulated(1).memory_backlog_bytes(4 << 20), Memory);
         let workers = f.workers(|it| match keys {

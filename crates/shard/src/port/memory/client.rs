@@ -47,6 +47,7 @@ impl Budget {
             entry_bytes: 0,
             log: MemoryLimits {
                 held_bytes: bytes,
+                overdraft_bytes: bytes,
                 tail_loan_bytes: 0,
                 large_read_bytes: bytes,
                 free_bytes: bytes,

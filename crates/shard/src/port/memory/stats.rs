@@ -17,7 +17,7 @@ pub struct MemoryStats {
     pub shard: u32,
     /// The shard's share of the memory limit.
     pub limit: u64,
-    /// Buffers that stay in the queues of producers for reuse.
+    /// The queues of busy producers, and the buffers that stay in them for reuse.
     pub producer_slots: u64,
     /// Other entries in the queues of producers.
     pub producer_queues: u64,
@@ -28,14 +28,15 @@ pub struct MemoryStats {
     pub socket_output: u64,
     /// Entries of memory topics.
     pub backlog: u64,
-    /// Entries that are not synced yet.
+    /// Entries that are not synced yet, and the buffers in which they are written.
     pub writes: u64,
     /// The cache of recent entries of durable topics.
     pub tail: u64,
     /// Disk reads, in flight or cached. It includes entries that were copied out of them, which are
     /// outside the limit.
     pub reads: u64,
-    /// Entries of durable topics that have left the caches and that consumers still hold.
+    /// Entries of durable topics that have left the caches and that consumers still hold, and the copies
+    /// that consumers have prefetched while memory was short.
     pub deliveries: u64,
     /// The index of durable topics, and the buffer for writing packs.
     pub index: u64,

@@ -397,13 +397,8 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.ring.is_closed()
     }
 
-    /// Makes the ring's growth count against the memory budget, for a handle of which there can be one for
-    /// each thread. While the budget is used up, the ring then takes only what fits in the buffer that it has.
-    pub fn count_ring_memory(&mut self) {
-        self.memory.count_ring();
-    }
-
-    /// Returns `true` if the next push will succeed.
+    /// Returns `true` if the next push will succeed. While the memory budget is used up, the ring takes only what
+    /// fits in the buffer that it has.
     #[inline]
     pub fn has_room(&mut self) -> bool {
         (self.ring).has_room_if(|old, new| self.memory.admit_growth(old, new))

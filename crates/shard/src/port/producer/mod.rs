@@ -8,6 +8,6 @@ pub(super) mod handle;
 pub(super) mod publish;
 pub(super) mod receipt;
 pub(super) mod send_order;
-mod slot_memory;
+pub(super) mod slot_memory;
 pub(super) mod spare_slots;
 pub(super) mod tail_sender;

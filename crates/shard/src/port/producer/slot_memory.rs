@@ -13,7 +13,7 @@ use crate::port::memory::{Borrower, LARGE_PADDING_MAX, Purpose, SlotAccount, Slo
 pub(super) const SLOT_BYTES: u64 = 512;
 
 /// A ring whose newest buffer has at most this many slots counts as part of its producer.
-const UNCOUNTED_SLOTS_MAX: usize = 16;
+pub(crate) const UNCOUNTED_SLOTS_MAX: usize = 16;
 
 /// A slot keeps its buffer as long as the budget for that lasts, which costs nothing per message.
 /// Otherwise, or if it is [large](Body::SMALL_MAX), the entry reserves one, and the shard returns it.
@@ -25,8 +25,7 @@ pub(super) struct SlotMemory {
     reserved_bytes: usize,
     /// The next reservation is granted regardless of the limit.
     is_promised: bool,
-    /// Whether the buffers of the ring itself count against the budget, and the charge for the newest.
-    counts_ring: bool,
+    /// The charge for the newest buffer of the ring itself.
     ring_charge: Option<SlotCharge>,
 }
 
@@ -37,13 +36,8 @@ impl SlotMemory {
             borrower,
             reserved_bytes: 0,
             is_promised: false,
-            counts_ring: false,
             ring_charge: None,
         }
-    }
-
-    pub(super) fn count_ring(&mut self) {
-        self.counts_ring = true;
     }
 
     /// Decides whether the ring may leave a full buffer of `old_slots` behind for one of `new_slots`.
@@ -52,20 +46,15 @@ impl SlotMemory {
     /// The new one stays, as the buffers in slots do. A refusal needs no wake-up of its own, because the
     /// producer goes on when the shard frees a slot of the buffer that it has.
     pub(super) fn admit_growth(&mut self, old_slots: usize, new_slots: usize) -> Option<Growth> {
-        let mut growth = Growth {
-            may_be_larger: true,
-            charge: None,
+        let outgrown = (self.borrower).try_reserve_ring(old_slots as u64 * SLOT_BYTES)?;
+        let may_be_larger = new_slots <= UNCOUNTED_SLOTS_MAX || {
+            let raised = (self.kept).raise(&mut self.ring_charge, new_slots as u64 * SLOT_BYTES);
+            raised.map(|it| self.ring_charge = Some(it)).is_some()
         };
-        if self.counts_ring {
-            let outgrown = (self.borrower).try_reserve_ring(old_slots as u64 * SLOT_BYTES)?;
-            growth.charge = Some(Box::new(outgrown));
-            if new_slots > UNCOUNTED_SLOTS_MAX {
-                let raised =
-                    (self.kept).raise(&mut self.ring_charge, new_slots as u64 * SLOT_BYTES);
-                growth.may_be_larger = raised.map(|it| self.ring_charge = Some(it)).is_some();
-            }
-        }
-        Some(growth)
+        Some(Growth {
+            may_be_larger,
+            charge: Some(Box::new(outgrown)),
+        })
     }
 
     pub(super) fn borrower(&mut self) -> &mut Borrower {

@@ -114,6 +114,8 @@ impl Subscription {
             && per_entry.overtaken.is_none();
         let mut has_room =
             !backpressure.blocked() && !rate.waits_for_tokens() && !self.lags(&cx.log);
+        // An entry that stays unacked among acked ones keeps its whole block, and only a pass has it copied.
+        has_room &= !(cx.log.exceeds_lent_limit() && self.cursor.window().acked_entries() > 0);
         let mut has_replay = replay.first().is_some();
         let lessees = match selector {
             _ if !(info.durable || self.is_lossy()) || ports.is_empty() => {

@@ -156,7 +156,9 @@ impl Cursor {
         let is_due = |it| !matches!(it, State::DeliveryDelay | State::RedeliveryDelay);
         let next = |from| window.find(from..cx.log.end(slot), is_due);
         let unacked = std::iter::successors(next(window.floor()), |it| next(it + 1));
-        for ordinal in unacked.take(TIMED_ENTRIES_MAX) {
+        // A suspect that waits for its turn is set aside like a retry, but is due.
+        let suspect = history.waiting_suspects().next();
+        for ordinal in suspect.into_iter().chain(unacked.take(TIMED_ENTRIES_MAX)) {
             let Some(publish_ms) = cx.log.publish_ms(slot, ordinal) else {
                 continue;
             };
@@ -166,7 +168,7 @@ impl Cursor {
                 .or(hints.map(|it| it.deliver_at_ms));
             oldest_ms = oldest_ms.min(publish_ms.max(due_ms.unwrap_or(0)));
             // Later entries were published later.
-            if oldest_ms <= publish_ms {
+            if oldest_ms <= publish_ms && Some(ordinal) != suspect {
                 break;
             }
         }

@@ -368,7 +368,7 @@ impl Redeliveries {
     }
 
     /// Returns the entries that wait with such a delay, in the order of the topic.
-    pub(super) fn waiting_suspects(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn waiting_suspects(&self) -> impl Iterator<Item = u64> {
         let waits = |it: Record| it.is_waiting && it.due == Due::Search;
         let crashed = self.records.crashed(0).map(|it| it.0);
         crashed.filter(move |&it| self.records.get(it).is_some_and(waits))

@@ -102,7 +102,7 @@ fn run(seed: u64, preset: Preset, marks: &mut Marks) {
         if let Some(&ending) = endings.next() {
             // The report takes a few turns, so most kills come without one.
             let is_weighed =
-                ending == Ending::Kill && !run.is_killed && (seed / 2 + round) % 2 == 0;
+                ending == Ending::Kill && !run.is_killed && (seed / 2 + round).is_multiple_of(2);
             let weighed = is_weighed.then(|| Weighed::new(&mut run.process));
             run.end(ending);
             weighed.into_iter().for_each(|it| it.check(&plan));

@@ -66,7 +66,13 @@ mod tests {
 
     /// Runs one in `share` of the seeds.
     fn run_all(run: Run, share: u64) -> Totals {
-        let count = number("PELTON_SIM_SEEDS").unwrap_or(SEEDS).div_ceil(share);
+        run_count(
+            run,
+            number("PELTON_SIM_SEEDS").unwrap_or(SEEDS).div_ceil(share),
+        )
+    }
+
+    fn run_count(run: Run, count: u64) -> Totals {
         match run_seeds(run, number("PELTON_SIM_FIRST").unwrap_or(0), count) {
             Ok(totals) => {
                 println!("{count} seeds: {totals:?}");
@@ -122,7 +128,9 @@ mod tests {
 
     #[test]
     fn stored_tails_keep_confirmed_data_across_crashes() {
-        let totals = run_all(run_stored_tails, 1);
+        // Only about one seed in fifteen tears a frame.
+        let count = number("PELTON_SIM_SEEDS").unwrap_or(4 * SEEDS);
+        let totals = run_count(run_stored_tails, count);
         assert!(totals.passed > totals.entries / 16 && totals.mapped > totals.entries / 32);
         assert!(totals.leased > 0 && totals.revocations > 0 && totals.duplicates > 0);
         assert!(totals.unknown > 0 && totals.replayed > 0 && totals.recovered > 0);

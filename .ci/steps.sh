@@ -110,7 +110,8 @@ msrv() {
   cargo test --workspace --locked --no-run
 }
 
-rustc_is() { [[ $("${RUSTC:-rustc}" --version) == "rustc $1 "* ]]; } # VERSION
+# A patch release adds no feature, so any of them will do.
+rustc_is() { [[ $("${RUSTC:-rustc}" --version) == "rustc ${1%.*}."* ]]; } # VERSION
 
 build_simulator() { with_saved_dependencies "$target/campaign" campaign_test --test sim --no-run; }
 

@@ -232,7 +232,7 @@ impl<'a> Message<'a> {
     ///
     /// An id has 1 to [`ID_BYTES_MAX`] bytes, and applies to all producers of the topic. It is as durable
     /// as its message, and is remembered for [a time](crate::Topic::set_id_time), also after the
-    /// message was acknowledged. Only a 128-bit hash is kept, so consumers do not see the id.
+    /// message was acknowledged. Only a hash is kept, so consumers do not see the id.
     ///
     /// A message with an id cannot be part of a batch. Each partition remembers its own ids, so resend a message
     /// with the same key. If it has no key, the id chooses its partition.

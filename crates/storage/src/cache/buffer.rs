@@ -172,14 +172,9 @@ impl EntryBuf {
     /// this one that little would be gained.
     #[must_use]
     pub fn isolate(&self, slot: u32) -> Option<EntryBuf> {
-        let meta = self.meta(slot);
-        let entry = meta.to_new(self.properties(slot), self.body(slot));
-        let bytes = entry.payload_bytes() + size_of::<EntryBuf>() + size_of::<EntryMeta>();
-        (bytes <= self.capacity() / 4).then(|| {
-            let mut copy = EntryBuf::with_room(1, entry.payload_bytes());
-            copy.push::<false>(&entry, &meta.position, meta.appended_ns);
-            copy
-        })
+        let payload_bytes = self.meta(slot).payload_bytes() as usize;
+        let bytes = payload_bytes + size_of::<EntryBuf>() + size_of::<EntryMeta>();
+        (bytes <= self.capacity() / 4).then(|| self.copy_of(slot..slot + 1))
     }
 
     /// Returns a buffer with just the entries in `slots`, from slot 0 on.

@@ -333,16 +333,18 @@ mod tests {
         Step::Store(Record { ordinal, running })
     }
 
+    fn ask(search: &mut Search, (ordinal, crashes): (u64, u16), isolation: &Isolation) -> Step {
+        search.step(
+            (ordinal, crashed(crashes)),
+            None,
+            (isolation, SuspectJob::default),
+            0,
+        )
+    }
+
     /// Starts the trial of a suspect at time 0.
     fn try_suspect(search: &mut Search, ordinal: u64, isolation: &Isolation) {
-        let mut step = || {
-            search.step(
-                (ordinal, crashed(1)),
-                None,
-                (isolation, SuspectJob::default),
-                0,
-            )
-        };
+        let mut step = || ask(search, (ordinal, 1), isolation);
         assert_eq!(
             [step(), step()],
             [store(ordinal, Running::Alone), Step::Deliver(1)]
@@ -351,14 +353,7 @@ mod tests {
 
     #[test]
     fn only_entries_from_before_the_crash_are_recorded() {
-        let step = |search: &mut Search, ordinal| {
-            search.step(
-                (ordinal, crashed(0)),
-                None,
-                (&Isolation::default(), SuspectJob::default),
-                0,
-            )
-        };
+        let step = |search: &mut Search, ordinal| ask(search, (ordinal, 0), &Isolation::default());
         let mut search = Search::after_crash(10, 0);
         assert_eq!(step(&mut search, 9), Step::StoreGroup);
         assert_eq!(step(&mut search, 10), Step::Free);
@@ -383,28 +378,13 @@ mod tests {
     fn groups_end_after_their_limit_and_suspects_are_still_tried() {
         let (mut search, isolation) = (Search::after_crash(1 << 30, 1 << 20), Isolation::default());
         let mut first = 0;
-        while search.step(
-            (first, crashed(0)),
-            None,
-            (&isolation, SuspectJob::default),
-            0,
-        ) == Step::StoreGroup
-        {
+        while ask(&mut search, (first, 0), &isolation) == Step::StoreGroup {
             let followers = |n| Vec::from_iter(first + 1..=first + n);
             first += search.next_group(first, (1, 0), followers, |_| true).len() as u64;
         }
         assert!((GROUPED_MAX..GROUPED_MAX + SHARE_MAX).contains(&first));
         assert!(search.continues_from(first) && !search.continues_from(1 << 20));
         try_suspect(&mut search, (1 << 20) - 1, &isolation);
-    }
-
-    fn ask(search: &mut Search, (ordinal, crashes): (u64, u16), isolation: &Isolation) -> Step {
-        search.step(
-            (ordinal, crashed(crashes)),
-            None,
-            (isolation, SuspectJob::default),
-            0,
-        )
     }
 
     #[test]
@@ -428,14 +408,7 @@ mod tests {
     #[test]
     fn a_trial_is_called_off_if_another_entry_is_chosen() {
         let (mut search, isolation) = (Search::after_crash(9, 4), Isolation::default());
-        let mut step = |ordinal, crashes| {
-            search.step(
-                (ordinal, crashed(crashes)),
-                None,
-                (&isolation, SuspectJob::default),
-                0,
-            )
-        };
+        let mut step = |ordinal, crashes| ask(&mut search, (ordinal, crashes), &isolation);
         assert_eq!(step(3, 1), store(3, Running::Alone));
         assert_eq!(step(2, 0), store(3, Running::Unrecorded));
         assert_eq!(step(2, 0), Step::StoreGroup);

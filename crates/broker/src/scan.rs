@@ -148,10 +148,14 @@ impl Scans {
         {
             return Some((Goal::PublishedSince(ms), 0));
         }
-        if let Some(Lookup::Unacked { subscription, from }) = request.handling().lookup {
-            let next = subs[topic.find_sub(subscription, subs)?]
-                .as_view()
-                .next_kept(from, log);
+        if let Some(Lookup::Unacked {
+            subscription,
+            from,
+            key_hash,
+        }) = request.handling().lookup
+        {
+            let view = subs[topic.find_sub(subscription, subs)?].as_view();
+            let next = view.of_key(key_hash).first_to_read(from, log);
             return Some((Goal::LoadEntry, next));
         }
         Some((Goal::LoadPages, missing_page(request, topic, subs, log)?))

@@ -11,6 +11,7 @@ use pelton_shard::{ShardCall, ShardStats, Trace};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use crate::backlog::Jobs;
 use crate::protocol::{Request, Response};
 use crate::report::overview::{self, Overview};
 use crate::report::{
@@ -89,9 +90,12 @@ impl<'a> Answers<'a> {
                 count,
                 id,
             } => {
-                let entry = id.map(|[ledger, entry]| Position { ledger, entry });
+                let jobs = id.map_or(Jobs::All, |[ledger, entry]| {
+                    Jobs::At(Position { ledger, entry })
+                });
                 to_json(
-                    peek::backlogs(target, &topic, subscription.as_deref(), entry, count).await?,
+                    peek::backlogs(target, &topic, subscription.as_deref(), (jobs, None), count)
+                        .await?,
                 )
             }
             Request::Trace {

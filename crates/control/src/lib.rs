@@ -12,8 +12,10 @@
 //! | `timer` | the deadlines of the thread |
 //! | [`protocol`] | the bytes on the socket |
 //! | [`report`] | the reports, which the admin API shares |
+//! | [`backlog`] | the unacked messages of a subscription, in pages |
 #![forbid(unsafe_code)]
 
+pub mod backlog;
 pub mod protocol;
 pub mod report;
 

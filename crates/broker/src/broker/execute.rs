@@ -188,10 +188,14 @@ impl Broker {
                 Ok(Some(self.subs[sub].count_backlog(from, &self.cx.log)))
             }
             SubscriptionOp::Cancel(position) => self.cancel_entry(id, sub?, position),
-            SubscriptionOp::ReadBacklog { from, most } => {
+            SubscriptionOp::ReadBacklog {
+                from,
+                most,
+                key_hash,
+            } => {
                 let sub = sub?;
                 self.subs.collect_all_acks(sub, &mut self.cx);
-                let entries = self.subs[sub].read_backlog(from, most, &mut self.cx);
+                let entries = self.subs[sub].read_backlog(from, most, key_hash, &mut self.cx);
                 Ok(Some(Reply::Entries(Box::new(entries))))
             }
             SubscriptionOp::TakeBack(letters) => self.take_back(id, sub?, letters),

@@ -46,6 +46,12 @@ pub fn narrow_hash(stored: u32) -> u16 {
     stored as u16
 }
 
+/// Returns whether an entry with the hash `stored` may have the key whose [`stored_hash`] is `of_key`.
+#[must_use]
+pub fn may_have_key(stored: u32, of_key: u32) -> bool {
+    stored == of_key || stored == u32::from(narrow_hash(of_key))
+}
+
 /// Returns whether an entry with this stored hash has no key.
 #[inline]
 pub(super) fn is_keyless(stored: u32) -> bool {

@@ -21,7 +21,8 @@ mod order_model;
 
 pub(crate) use fair::{JobWait, KeyId, KeyQueues, KeyReport, KeyWait, Line, Offered, Turn};
 pub use hash::{
-    Murmur3, key_hash, murmur3_32, narrow_hash, stored_hash, stored_unkeyed_hash, unkeyed_hash,
+    Murmur3, key_hash, may_have_key, murmur3_32, narrow_hash, stored_hash, stored_unkeyed_hash,
+    unkeyed_hash,
 };
 pub(crate) use order::Wait;
 pub use order::{Blocked, Draining, KeyOrder, Unblocked, look_ahead_limit};

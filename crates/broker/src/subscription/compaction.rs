@@ -13,10 +13,13 @@ use super::cursor::Cursor;
 use super::cursor::window::State;
 use crate::api::{AckSet, Entries, RequestError, Run};
 use crate::context::Ctx;
+use crate::keys::may_have_key;
 
 /// One read of the view ends after this many entries, or with the run that reaches this many bytes.
 const READ_ENTRIES_MAX: u32 = 1_024;
 const READ_BYTES_MAX: u64 = 1 << 20;
+/// A read for one key also ends once it has passed this many entries of other keys.
+const PASSED_MAX: u32 = 4_096;
 
 /// The state of a subscription that reads the view.
 #[derive(Debug, Default)]
@@ -45,9 +48,39 @@ impl Compacted {
 pub(crate) struct View<'a> {
     cursor: &'a Cursor,
     slot: TopicSlot,
+    /// The stored hash of the only key whose entries are read.
+    key_hash: Option<u32>,
 }
 
 impl View<'_> {
+    pub(crate) fn of_key(self, key_hash: Option<u32>) -> Self {
+        View { key_hash, ..self }
+    }
+
+    /// Returns `false` for an entry whose index page is not loaded.
+    fn has_other_key(&self, ordinal: u64, log: &Log) -> bool {
+        self.key_hash.is_some_and(|wanted| {
+            (log.key_hash(self.slot, ordinal)).is_some_and(|it| !may_have_key(it, wanted))
+        })
+    }
+
+    /// Passes the entries of other keys from `ordinal` on, and subtracts their number from `budget`.
+    fn pass_other_keys(&self, mut ordinal: u64, budget: &mut u32, log: &Log) -> u64 {
+        while *budget > 0 && ordinal < log.ready_end(self.slot) && self.has_other_key(ordinal, log)
+        {
+            ordinal = self.cursor.window().next_unacked(ordinal + 1);
+            *budget -= 1;
+        }
+        ordinal
+    }
+
+    /// Returns the first entry that [`View::read_kept`] needs in memory, or `u64::MAX` if it needs none.
+    pub(crate) fn first_to_read(&self, from: Option<Position>, log: &Log) -> u64 {
+        let mut budget = PASSED_MAX;
+        let first = self.pass_other_keys(self.next_kept(from, log), &mut budget, log);
+        if budget > 0 { first } else { u64::MAX }
+    }
+
     /// Returns the first ordinal of the view from a position on, which may not exist yet.
     pub(crate) fn next_kept(&self, from: Option<Position>, log: &Log) -> u64 {
         let from = from.map_or(0, |from| log.ordinal_at_or_after(self.slot, from));
@@ -80,9 +113,10 @@ impl View<'_> {
     pub(crate) fn read_kept(&self, from: Option<Position>, most: u32, log: &mut Log) -> Entries {
         let most = most.min(READ_ENTRIES_MAX);
         let (slot, window) = (self.slot, self.cursor.window());
-        let (mut ordinal, end) = (self.next_kept(from, log), log.ready_end(slot));
+        let (mut budget, end) = (PASSED_MAX, log.ready_end(slot));
+        let mut ordinal = self.pass_other_keys(self.next_kept(from, log), &mut budget, log);
         let (mut runs, mut entries, mut bytes) = (Vec::new(), 0, 0);
-        while ordinal < end && entries < most && bytes < READ_BYTES_MAX {
+        while ordinal < end && entries < most && bytes < READ_BYTES_MAX && budget > 0 {
             let count = match self.kept_run(ordinal, most - entries, log) {
                 Some(run) => {
                     let slots = run.first_slot..run.first_slot + run.count;
@@ -95,7 +129,8 @@ impl View<'_> {
                 None => break,
             };
             entries += count;
-            ordinal = window.next_unacked(ordinal + u64::from(count));
+            let next = window.next_unacked(ordinal + u64::from(count));
+            ordinal = self.pass_other_keys(next, &mut budget, log);
         }
         let next = log.position(slot, ordinal).filter(|_| ordinal < end);
         Entries {
@@ -109,8 +144,11 @@ impl View<'_> {
     fn kept_run(&self, ordinal: u64, most: u32, log: &mut Log) -> Option<Run> {
         let (block, first_slot, found) = log.run(self.slot, ordinal, most)?;
         let part = self.cursor.partial(ordinal);
-        let is_whole =
-            |at| self.cursor.state(at) != State::Acked && self.cursor.partial(at).is_none();
+        let is_whole = |at| {
+            self.cursor.state(at) != State::Acked
+                && self.cursor.partial(at).is_none()
+                && !self.has_other_key(at, log)
+        };
         let rest = (ordinal + 1..ordinal + u64::from(found)).take_while(|&at| is_whole(at));
         let count = 1 + part.map_or_else(|| rest.count() as u32, |_| 0);
         let whole = (first_slot..first_slot + count).map(|it| block.meta(it).messages);
@@ -134,6 +172,7 @@ impl Subscription {
         View {
             cursor: &self.cursor,
             slot: self.slot(),
+            key_hash: None,
         }
     }
 

@@ -4,30 +4,17 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pelton_codec::native::Frame;
-use pelton_codec::{Decoder, Stored};
 use pelton_ordered::OrderedMap;
 use pelton_shard::ShardCall;
-
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{
-    ADMIN_READER_PREFIX, ATTEMPTS_PROPERTY, CHUNK_PROPERTY, COMPACTION_SUBSCRIPTION,
-    ERROR_PROPERTY, EntryStatus, Properties, Run,
-};
+use pelton_shard::broker::{ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION};
 use pelton_shard::returns::Caller;
 use serde::{Deserialize, Serialize};
 
+use crate::backlog::{Jobs, Origin, PageReader, PageStart, PeekedMessage};
+
 /// The most messages that are shown of one subscription.
 pub const COUNT_MAX: u32 = 1_000;
-
-/// A report ends with the message that reaches about this size as JSON, because it is built in the engine's process.
-const BYTES_MAX: usize = 8 << 20;
-
-/// An estimate for a message without its content.
-const OVERHEAD_BYTES: usize = 512;
-
-/// The entries of one request, to keep the shard's turn short.
-const READ_ENTRIES_MAX: u32 = 64;
 
 /// The start of a subscription's backlog.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,6 +30,9 @@ pub struct Backlog {
     pub messages: Vec<Message>,
     /// Whether it lacks some that were asked for, because the report has reached its size.
     pub is_cut: bool,
+    /// The entry at which the next page begins, if more messages may follow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// An unacked message.
@@ -55,7 +45,7 @@ pub struct Message {
     pub batch_index: Option<u32>,
     /// When it was stored.
     pub publish_unix_ms: u64,
-    /// See [`EntryStatus::state`].
+    /// The [name](pelton_shard::broker::EntryState::name) of its state.
     pub state: String,
     /// When a worker of a pool started it, if it is running.
     pub started_unix_ms: Option<u64>,
@@ -77,21 +67,6 @@ pub struct Message {
     pub payload: Option<Content>,
     /// Why its entry cannot be decoded.
     pub unreadable: Option<String>,
-}
-
-/// The past of a dead letter.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Origin {
-    /// Its source.
-    pub topic: String,
-    /// The subscription that gave it up.
-    pub subscription: String,
-    /// The limit that it reached, or that it was rejected.
-    pub reason: String,
-    /// The deliveries that had failed.
-    pub attempts: u32,
-    /// The error of the last of those.
-    pub error: Option<String>,
 }
 
 /// A key or a payload.
@@ -127,23 +102,8 @@ impl Content {
     }
 }
 
-impl Origin {
-    fn of(annotations: &[u8]) -> Option<Origin> {
-        let text = |name| Properties::of(annotations).get(name).map(str::to_owned);
-        let number = |name| text(name)?.parse::<u32>().ok();
-        let redeliveries = number("PELTON_REDELIVERY_COUNT")?;
-        Some(Origin {
-            topic: text("REAL_TOPIC")?,
-            subscription: text("REAL_SUBSCRIPTION")?,
-            reason: text("PELTON_REASON")?,
-            attempts: number(ATTEMPTS_PROPERTY).unwrap_or(redeliveries.saturating_add(1)),
-            error: text(ERROR_PROPERTY),
-        })
-    }
-}
-
-/// Returns up to `count` messages of each subscription of an unpartitioned topic, or of `only` one.
-/// With an `entry`, returns only messages of that.
+/// Returns up to `count` of the `jobs` of each subscription of an unpartitioned topic, or of `only` one.
+/// With `from`, it leaves out earlier entries.
 ///
 /// # Errors
 /// Fails if the topic or the subscription does not exist, or a read fails.
@@ -151,7 +111,7 @@ pub async fn backlogs<C: Caller>(
     caller: &C,
     topic: &str,
     only: Option<&str>,
-    entry: Option<Position>,
+    (jobs, from): (Jobs<'_>, Option<Position>),
     count: u32,
 ) -> Result<Vec<Backlog>, C::Error> {
     let id = caller
@@ -171,129 +131,59 @@ pub async fn backlogs<C: Caller>(
         None => sizes
             .retain(|it, _| it != COMPACTION_SUBSCRIPTION && !it.starts_with(ADMIN_READER_PREFIX)),
     }
-    let mut page = Page {
-        messages: Vec::new(),
-        count: count.min(COUNT_MAX),
-        bytes: 0,
-    };
-    let mut all = Vec::new();
+    let count = count.min(COUNT_MAX);
+    let (mut reader, mut all) = (PageReader::new(count as usize), Vec::new());
     for (subscription, backlog_messages) in sizes {
-        let mut from = entry;
-        while page.room() > 0 {
-            let most = page.room().min(entry.map_or(READ_ENTRIES_MAX, |_| 1));
-            let read = ShardCall::read_backlog(id, &subscription, from, most);
-            let entries = caller.call(topic, read).await?;
-            let slots = entries
-                .runs
-                .iter()
-                .flat_map(|run| (0..run.count).map(move |it| (run, run.first_slot + it)));
-            for ((run, slot), status) in slots.zip(entries.statuses) {
-                if entry.is_none_or(|it| it == run.block.position(slot)) {
-                    page.add(run, slot, status);
-                }
-            }
-            from = entries
-                .next
-                .filter(|&next| entry.is_none_or(|it| it == next));
-            if from.is_none() {
-                break;
-            }
-        }
-        let messages = std::mem::take(&mut page.messages);
+        let start = PageStart {
+            position: from,
+            ..PageStart::default()
+        };
+        reader
+            .fill(caller, (topic, id), &subscription, jobs, start)
+            .await?;
+        let page = std::mem::take(&mut reader.page);
+        let messages = Vec::from_iter(page.messages.into_iter().map(Message::from));
         all.push(Backlog {
             topic: topic.to_owned(),
             subscription,
             // Messages may have arrived since it was measured.
             backlog_messages: backlog_messages.max(messages.len() as u64),
-            is_cut: page.bytes >= BYTES_MAX
-                && (messages.len() as u64) < backlog_messages.min(page.count.into()),
+            is_cut: page.next.is_some()
+                && (messages.len() as u64) < backlog_messages.min(count.into()),
+            next: page
+                .next
+                .and_then(|it| it.position)
+                .map(|it| it.to_string()),
             messages,
         });
     }
     Ok(all)
 }
 
-/// The messages of one subscription, within the limits of a report.
-struct Page {
-    messages: Vec<Message>,
-    count: u32,
-    /// Includes those of earlier subscriptions.
-    bytes: usize,
-}
-
-impl Page {
-    fn room(&self) -> u32 {
-        match self.bytes < BYTES_MAX {
-            true => self.count - self.messages.len() as u32,
-            false => 0,
-        }
-    }
-
-    /// Adds the unacked messages of an entry, as far as there is room.
-    fn add(&mut self, run: &Run, slot: u32, status: EntryStatus) {
-        if self.room() == 0 {
-            return;
-        }
-        let stored = Stored::at(&run.block, slot);
-
-        let common_bytes = OVERHEAD_BYTES + stored.annotations.len();
-        let mut common = Message {
-            id: stored.meta.position.to_string(),
-            publish_unix_ms: stored.meta.publish_ms,
-            state: status.state.to_owned(),
-            consumer: status.consumer.filter(|it| !it.is_empty()),
-            attempts: status.attempts,
-            started_unix_ms: status.started_unix_ms,
-            due_unix_ms: status.due_unix_ms,
-            error: status.error,
-            dead_letter: Origin::of(stored.annotations),
-            ..Message::default()
-        };
-        let converted = (!stored.is_native()).then(|| convert(stored));
-        let mut rest = match &converted {
-            None => stored.body,
-            Some(Ok(body)) => body,
-            Some(Err(why)) => {
-                common.unreadable = Some(why.clone());
-                self.bytes += common_bytes;
-                return self.messages.push(common);
-            }
-        };
-        let (unacked, mut index) = (run.unacked_at(slot), 0);
-        while self.room() > 0
-            && let Some((frame, after)) = Frame::split(rest)
-        {
-            if unacked.contains(index) {
-                let properties = frame.properties.iter();
-                self.bytes += common_bytes + escaped_bytes(&rest[..rest.len() - after.len()]);
-                self.messages.push(Message {
-                    batch_index: (stored.meta.messages > 1).then_some(index),
-                    key: frame.key.map(Content::of),
-                    properties: properties
-                        .map(|(name, it)| (name.into(), it.into()))
-                        .collect(),
-                    payload: Some(Content::of(frame.payload)),
-                    ..common.clone()
-                });
-            }
-            (rest, index) = (after, index + 1);
-        }
+/// Its JSON is that of `pelton peek`.
+impl Serialize for PeekedMessage {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        Message::from(self.clone()).serialize(to)
     }
 }
 
-/// Estimates the size of `bytes` in JSON, which takes up to six for a control character.
-fn escaped_bytes(bytes: &[u8]) -> usize {
-    bytes.len() + 5 * bytes.iter().filter(|it| it.is_ascii_control()).count()
-}
-
-/// Returns the body of a Pulsar client's entry in the library's format.
-fn convert(stored: Stored<'_>) -> Result<Vec<u8>, String> {
-    if Properties::of(stored.annotations)
-        .get(CHUNK_PROPERTY)
-        .is_some()
-    {
-        return Err("it is one chunk of a larger message".to_owned());
+impl From<PeekedMessage> for Message {
+    fn from(it: PeekedMessage) -> Message {
+        Message {
+            id: it.position.to_string(),
+            batch_index: it.index,
+            publish_unix_ms: it.publish_unix_ms,
+            state: it.state.name().to_owned(),
+            started_unix_ms: it.started_unix_ms,
+            due_unix_ms: it.due_unix_ms,
+            consumer: it.consumer,
+            attempts: it.attempts,
+            error: it.error,
+            dead_letter: it.dead_letter,
+            key: it.key.as_deref().map(Content::of),
+            properties: it.properties.into_iter().collect(),
+            payload: it.unreadable.is_none().then(|| Content::of(&it.payload)),
+            unreadable: it.unreadable,
+        }
     }
-    let decoded = Decoder::decode_whole([stored].into_iter());
-    decoded.map(|it| it.body).map_err(|error| error.to_string())
 }

@@ -65,6 +65,8 @@ pub use pelton_codec::DECODED_BYTES_MAX;
 #[doc(inline)]
 pub use pelton_codec::MessageProperties;
 #[doc(inline)]
+pub use pelton_control::backlog::{Jobs, Origin, Page, PageStart, PeekedMessage};
+#[doc(inline)]
 pub use pelton_shard::broker::keys::KeyRange;
 #[doc(inline)]
-pub use pelton_shard::broker::{Cancellation, Properties};
+pub use pelton_shard::broker::{Cancellation, EntryState, Properties};

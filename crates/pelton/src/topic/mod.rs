@@ -3,6 +3,7 @@
 mod builder;
 mod cancel;
 mod compaction;
+mod peek;
 mod policy;
 mod reserve;
 mod returns;

@@ -3,6 +3,7 @@
 mod delays;
 mod floods;
 mod keyless;
+mod peek;
 mod rates;
 
 use std::time::Duration;
@@ -126,6 +127,14 @@ fn job(word: &str) -> Message<'_> {
         "-" => Message::new(word.as_bytes()),
         key => Message::new(word.as_bytes()).key(key.as_bytes()),
     }
+}
+
+/// Returns two keys with the same stored hash.
+fn colliding_keys() -> [&'static str; 2] {
+    let keys = ["jmpdvtt", "trevfnd"];
+    let [first, second] = keys.map(|it| pelton_shard::broker::keys::stored_hash(it.as_bytes()));
+    assert_eq!(first, second);
+    keys
 }
 
 fn words(jobs: &[Delivery]) -> String {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pelton::consumers::Jobs;
 use pelton::diagnostics::Why;
 use pelton::stats::Stage;
 use pelton::threading::Clock;
@@ -207,7 +208,7 @@ fn peek_and_the_series_follow_a_job_from_its_delay_to_its_dead_letter() {
         let target = f.engine.control_target();
         let all = f
             .driver
-            .run_until(backlogs(&target, "t", None, Some(id), 10))
+            .run_until(backlogs(&target, "t", None, (Jobs::At(id), None), 10))
             .unwrap();
         let times = all[0]
             .messages

@@ -91,7 +91,7 @@ pub async fn return_letters<C: Caller>(
     let mut outcome = Outcome::default();
     let mut from = only.as_ref().and_then(|it| it.first().copied());
     loop {
-        let read = ShardCall::read_backlog(id, subscription, from, u32::MAX);
+        let read = ShardCall::read_backlog(id, subscription, from, u32::MAX, None);
         let entries = caller.call(topic, read).await?;
         let mut letters = Vec::new();
         for run in entries.runs {

@@ -85,8 +85,9 @@ pub(crate) enum Lookup<'a> {
     Last(&'a str),
     /// Entries, each with its unacked messages.
     Acks(&'a [(Position, Box<[u64]>)]),
-    /// The body of the first unacked entry from a position on.
+    /// The body of the first unacked entry from a position on, perhaps of one key.
     Unacked {
+        key_hash: Option<u32>,
         subscription: &'a str,
         from: Option<Position>,
     },

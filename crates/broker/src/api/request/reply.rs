@@ -115,11 +115,47 @@ pub struct BacklogCount {
     pub has_more: bool,
 }
 
+/// What an unacked entry waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EntryState {
+    /// Its turn, a consumer, or the end of a pause or a limit.
+    Waiting,
+    /// The ack of the consumer or worker that has it.
+    Delivered,
+    /// The end of its backoff, or of the delay that a consumer has given it.
+    BackingOff,
+    /// Its delivery time.
+    Delayed,
+    /// Its copy in the dead-letter topic.
+    GivenUp,
+    /// The atomic write that acks it.
+    Committing,
+    /// A repair.
+    Damaged,
+}
+
+impl EntryState {
+    /// Returns a few words, such as "backing off".
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            EntryState::Waiting => "waiting",
+            EntryState::Delivered => "delivered",
+            EntryState::BackingOff => "backing off",
+            EntryState::Delayed => "delayed",
+            EntryState::GivenUp => "given up",
+            EntryState::Committing => "committing",
+            EntryState::Damaged => "damaged",
+        }
+    }
+}
+
 /// Where an unacked entry is on its way through a subscription.
 #[derive(Debug)]
 pub struct EntryStatus {
-    /// A few words, such as "waiting".
-    pub state: &'static str,
+    /// What it waits for.
+    pub state: EntryState,
     /// When a worker of a pool started it, if it is running.
     pub started_unix_ms: Option<u64>,
     /// The end of its delay or backoff, if it waits and has one.

@@ -67,6 +67,8 @@ pub enum SubscriptionOp {
         most: u32,
         /// From [`crate::Reply::Entries`]; `None` for the start.
         from: Option<Position>,
+        /// Leaves out the entries that cannot have the key with this [stored hash](crate::keys::stored_hash).
+        key_hash: Option<u32>,
     },
     /// Appends dead letters for this subscription alone, up to the first that the topic refuses. Replies
     /// with [`crate::Reply::Letters`] once they are synced or in a memory topic, or fails if it took none.
@@ -117,9 +119,13 @@ impl SubscriptionOp {
             &Self::CountBacklog { from } => Handling::immediate(Needs::Deliveries)
                 .behind(Fence::Data)
                 .looks_up(Lookup::Backlog { subscription, from }),
-            &Self::ReadBacklog { from, .. } => Handling::immediate(Needs::Deliveries)
+            &Self::ReadBacklog { from, key_hash, .. } => Handling::immediate(Needs::Deliveries)
                 .behind(Fence::Data)
-                .looks_up(Lookup::Unacked { subscription, from }),
+                .looks_up(Lookup::Unacked {
+                    subscription,
+                    from,
+                    key_hash,
+                }),
             Self::TakeBack(_) => Handling::ordered(Needs::Closed),
             Self::AckReturned(_) => Handling::ordered(Needs::NoLeases),
             Self::Ack(acks) => Handling::immediate(Needs::NoLeases)

@@ -94,6 +94,7 @@ impl TopicOp {
             // What the scans of these two have loaded could be evicted during a wait.
             Self::ReadCompacted { from } => {
                 Handling::immediate(Needs::Closed).looks_up(Lookup::Unacked {
+                    key_hash: None,
                     subscription: COMPACTION_SUBSCRIPTION,
                     from: *from,
                 })

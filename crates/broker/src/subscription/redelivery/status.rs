@@ -3,15 +3,24 @@
 use pelton_flow::Received;
 use pelton_storage::Position;
 
-use crate::api::{Entries, EntryStatus};
+use crate::api::{Entries, EntryState, EntryStatus};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::observe::running::Jobs;
 
 impl Subscription {
-    pub(crate) fn read_backlog(&self, from: Option<Position>, most: u32, cx: &mut Ctx) -> Entries {
-        let mut entries = self.as_view().read_kept(from, most, &mut cx.log);
+    pub(crate) fn read_backlog(
+        &self,
+        from: Option<Position>,
+        most: u32,
+        key_hash: Option<u32>,
+        cx: &mut Ctx,
+    ) -> Entries {
+        let mut entries = self
+            .as_view()
+            .of_key(key_hash)
+            .read_kept(from, most, &mut cx.log);
         let jobs = Jobs::new(&self.cursor, &self.pools).all();
         for run in &entries.runs {
             let ordinals = run.first_ordinal..run.first_ordinal + u64::from(run.count);
@@ -23,7 +32,12 @@ impl Subscription {
     }
 
     fn status_of(&self, ordinal: u64, jobs: &[(u64, u64)], cx: &Ctx) -> EntryStatus {
-        let mut consumer = None;
+        let (history, mut consumer) = (&self.per_entry.history, None);
+        // A delay from before the restart is resumed only when dispatch reaches its entry.
+        let backs_off = || {
+            history.has_restored_delay(ordinal)
+                && history.due_ms(ordinal, cx.now) > Some(cx.now.wall_ms)
+        };
         let state = match self.cursor.state(ordinal) {
             // A pool also holds the entries that none of its workers has taken yet.
             State::Held(port)
@@ -34,26 +48,25 @@ impl Subscription {
                 ) =>
             {
                 consumer = Some(cx.consumers[port].name().to_owned());
-                "delivered"
+                EntryState::Delivered
             }
-            State::Held(_) | State::Unread | State::Replay => "waiting",
-            State::RedeliveryDelay => "backing off",
-            State::DeliveryDelay => "delayed",
-            State::DeadLettering => "given up",
-            State::Committing | State::Acked => "committing",
-            State::Damaged => "damaged",
+            State::Unread | State::Replay if backs_off() => EntryState::BackingOff,
+            State::Held(_) | State::Unread | State::Replay => EntryState::Waiting,
+            State::RedeliveryDelay => EntryState::BackingOff,
+            State::DeliveryDelay => EntryState::Delayed,
+            State::DeadLettering => EntryState::GivenUp,
+            State::Committing | State::Acked => EntryState::Committing,
+            State::Damaged => EntryState::Damaged,
         };
-        let error = self
-            .per_entry
-            .history
-            .errors()
-            .and_then(|it| it.get(ordinal));
+        let error = history.errors().and_then(|it| it.get(ordinal));
         let due_ms = match self.cursor.state(ordinal) {
-            State::RedeliveryDelay => self.per_entry.history.due_ms(ordinal, cx.now),
+            _ if state == EntryState::BackingOff => history.due_ms(ordinal, cx.now),
             State::DeliveryDelay | State::Unread | State::Replay => cx
                 .log
                 .hints(self.slot(), ordinal)
-                .filter(|_| state == "delayed" || self.members.honors_delays(&self.policy))
+                .filter(|_| {
+                    state == EntryState::Delayed || self.members.honors_delays(&self.policy)
+                })
                 .map(|it| it.deliver_at_ms),
             _ => None,
         };
@@ -63,7 +76,7 @@ impl Subscription {
             started_unix_ms: job.map(|it| cx.now.wall_ms_at(it.0)),
             due_unix_ms: due_ms.filter(|&it| it > 0),
             consumer,
-            attempts: self.per_entry.history.used_attempts(ordinal),
+            attempts: history.used_attempts(ordinal),
             error: error.map(str::to_owned),
         }
     }

@@ -193,8 +193,13 @@ impl ShardCall<()> {
         name: &str,
         from: Option<Position>,
         most: u32,
+        key_hash: Option<u32>,
     ) -> ShardCall<Entries> {
-        let op = SubscriptionOp::ReadBacklog { from, most };
+        let op = SubscriptionOp::ReadBacklog {
+            from,
+            most,
+            key_hash,
+        };
         call!(Request::Subscription(topic, name.to_owned(), op), Reply::Entries(it) => *it)
     }
 

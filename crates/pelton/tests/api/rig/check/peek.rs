@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use pelton::Position;
+use pelton::consumers::Jobs;
 use pelton_control::report::peek::backlogs;
 
 use super::Checker;
@@ -33,7 +34,7 @@ impl Checker for Peek {
             process.topics[topic].parts[0].name().to_owned(),
         );
         for backlog in process
-            .wait(backlogs(&target, &name, None, None, 100))
+            .wait(backlogs(&target, &name, None, (Jobs::All, None), 100))
             .unwrap()
         {
             let mut previous = None;

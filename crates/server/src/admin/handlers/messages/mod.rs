@@ -4,6 +4,7 @@ mod entry;
 pub(super) mod position;
 
 use pelton_codec::Stored;
+use pelton_control::backlog::Jobs;
 use pelton_control::report::peek;
 use pelton_shard::ShardCall;
 use pelton_shard::broker::storage::Position;
@@ -69,7 +70,7 @@ pub(in crate::admin) async fn backlogs(topic: Topic<'_>) -> Result {
         topic.cx,
         &topic.path.name,
         only.as_deref(),
-        entry,
+        (entry.map_or(Jobs::All, Jobs::At), None),
         count as u32,
     );
     all.await.map(response::json)

@@ -1,5 +1,6 @@
 //! Deterministic simulation for testing applications.
 
+use std::cell::Cell;
 use std::fmt;
 use std::time::Duration;
 
@@ -43,6 +44,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 pub struct Simulation {
     world: World,
     segment_bytes: u64,
+    entry_bytes_max: Cell<Option<u32>>,
     memory_backlog_bytes: Option<u64>,
     tracking_bytes: Option<u64>,
     id_bytes: Option<u64>,
@@ -59,6 +61,7 @@ impl Engine {
         Simulation {
             world: World::new(seed),
             segment_bytes: SEGMENT_BYTES,
+            entry_bytes_max: Cell::new(None),
             memory_backlog_bytes: None,
             tracking_bytes: None,
             id_bytes: None,
@@ -160,6 +163,20 @@ impl Simulation {
         self.world.limit_disk(shard, bytes);
     }
 
+    /// Sets [`Builder::entry_bytes_max`](crate::Builder::entry_bytes_max) for the engines that it opens from
+    /// now on. `None` is the default.
+    #[doc(hidden)]
+    pub fn limit_entries(&self, bytes: Option<u32>) {
+        self.entry_bytes_max.set(bytes);
+    }
+
+    /// Returns the keys of the metadata writes that have begun since the last call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_written_keys(&self) -> Vec<String> {
+        self.world.take_written_keys()
+    }
+
     /// Opens a single-shard engine on the simulated disk.
     ///
     /// # Errors
@@ -184,6 +201,9 @@ impl Simulation {
             .prepare(self.is_prepared);
         if let Some(bytes) = self.memory_backlog_bytes {
             builder = builder.memory_backlog_bytes(bytes);
+        }
+        if let Some(bytes) = self.entry_bytes_max.get() {
+            builder = builder.entry_bytes_max(bytes);
         }
         if let Some(bytes) = self.tracking_bytes {
             builder = builder.tracking_bytes(bytes);

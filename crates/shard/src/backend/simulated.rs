@@ -14,6 +14,7 @@ use std::rc::Rc;
 use pelton_broker::fake::{Disk, Fault, Meta, Rng, SimulatedSpools, SimulatedTail};
 use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, Options as LogOptions, Recovered};
 use pelton_broker::{MetaOp, Now};
+use pelton_ordered::OrderedSet;
 use pelton_sys::{Clock, Kv, ManualClock};
 
 use crate::SHARDS_MAX;
@@ -60,6 +61,7 @@ struct Inner {
     /// Indexed by shard.
     devices: Vec<ShardDevice>,
     meta: Meta,
+    written_keys: OrderedSet<String>,
     epoch: u64,
     maps_tails: bool,
     lingers: bool,
@@ -92,6 +94,7 @@ impl World {
             rng: Rng(seed),
             devices: vec![ShardDevice::default()],
             meta: Meta::new(SHARDS_MAX),
+            written_keys: OrderedSet::new(),
             epoch: 0,
             maps_tails: false,
             lingers: false,
@@ -175,6 +178,13 @@ impl World {
     /// Fails the next metadata write of a shard.
     pub fn metadata_fault(&self, shard: usize) {
         self.inner.borrow_mut().meta.fail_next(shard);
+    }
+
+    /// Returns the keys of the metadata writes that have begun since the last call.
+    #[must_use]
+    pub fn take_written_keys(&self) -> Vec<String> {
+        let keys = std::mem::take(&mut self.inner.borrow_mut().written_keys);
+        keys.into_iter().collect()
     }
 
     /// Suspends one of several shards for `ns` nanoseconds.
@@ -350,6 +360,7 @@ impl World {
         if !inner.meta.in_flight(self.shard) {
             inner.devices[self.shard].meta_due_ns = inner.random_due_ns();
         }
+        (inner.written_keys).extend(op.writes.iter().map(|it| it.0.clone()));
         inner.meta.begin(self.shard, op);
     }
 

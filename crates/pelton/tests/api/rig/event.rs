@@ -154,6 +154,7 @@ pub(super) enum Refusal {
     Quota,
     Terminated,
     DelayTooLong,
+    TooLarge,
 }
 
 /// How an attempt goes on or ends.
@@ -282,6 +283,14 @@ pub(super) enum Moment {
     Quiet,
     /// Two producers have competed for room, and stored so many entries.
     Competed([usize; 2]),
+    /// A flood has stored so many bytes while a large message of another topic waited.
+    Flooded {
+        bytes: usize,
+    },
+    /// Settings were given the values that they had, and meanwhile the engine has written these keys of its metadata.
+    SetAgain {
+        keys: Vec<String>,
+    },
     Peek {
         topic: usize,
     },

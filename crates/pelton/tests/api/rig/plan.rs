@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
-use pelton::policy::IdWindow;
-use pelton::policy::{BacklogPolicy, DispatchRate};
+use pelton::policy::{BacklogPolicy, DispatchRate, IdWindow};
 use pelton::{DeadLetter, Durability, Policy};
 use pelton_shard::broker::update;
 
@@ -24,6 +23,8 @@ pub(super) struct Plan {
     pub(super) memory_bytes: usize,
     pub(super) tracking_bytes: usize,
     pub(super) id_bytes: usize,
+    /// The `entry_bytes_max` of every second run. No entry may be close to that size.
+    pub(super) lowered_entry_bytes: Option<u32>,
     pub(super) is_prepared: bool,
     pub(super) is_mapped: bool,
     /// The engine's limit in messages per second, or 0.
@@ -63,6 +64,7 @@ impl Default for Plan {
             memory_bytes: AMPLE_BYTES,
             tracking_bytes: AMPLE_BYTES / 2,
             id_bytes: AMPLE_BYTES / 2,
+            lowered_entry_bytes: None,
             is_prepared: false,
             is_mapped: false,
             engine_rate: 0,
@@ -150,6 +152,23 @@ impl Plan {
         self.memory_bytes < AMPLE_BYTES
     }
 
+    /// Returns the limit on the size of entries after so many restarts, unless it is the default.
+    pub(super) fn entry_bytes_max(&self, restarts: u32) -> Option<u32> {
+        self.lowered_entry_bytes.filter(|_| restarts % 2 == 1)
+    }
+
+    /// Returns whether a new entry of `bytes` must be refused after so many restarts.
+    pub(super) fn is_too_large(&self, bytes: usize, restarts: u32) -> bool {
+        (self.entry_bytes_max(restarts)).is_some_and(|it| bytes > it as usize)
+    }
+
+    pub(super) fn engine_rate(&self) -> DispatchRate {
+        match self.engine_rate {
+            0 => DispatchRate::default(),
+            per_second => DispatchRate::messages_per_second(per_second),
+        }
+    }
+
     pub(super) fn may_expire(&self) -> bool {
         self.forms.iter().any(|it| it.1 == Form::Deadline)
     }
@@ -164,7 +183,6 @@ pub(super) fn topic_name(topic: usize) -> String {
     format!("t{topic}")
 }
 
-/// The name of a subscription. They are numbered across all topics.
 /// What a topic does about a growing backlog. Quotas are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Limit {

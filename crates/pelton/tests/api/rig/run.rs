@@ -6,7 +6,6 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use pelton::pipeline::WriteReceipt;
-use pelton::policy::DispatchRate;
 use pelton::simulation::{Fault, Simulation};
 use pelton::{Consumer, Durability};
 
@@ -76,6 +75,7 @@ impl<'r, 'w> Run<'r, 'w> {
             let bytes = if world.one_in(4) { 0 } else { u64::MAX };
             (0..plan.shards).for_each(|it| world.limit_disk_of(it, bytes));
         }
+        world.limit_entries(plan.entry_bytes_max(judge.history.restarts));
         let mut process = Process::start(world, plan);
         // The first time, this shard has no segment yet.
         if plan.has(Step::FillDisk) && world.one_in(4) {
@@ -109,11 +109,7 @@ impl<'r, 'w> Run<'r, 'w> {
 
     fn open(&mut self, is_first: bool) {
         let plan = self.plan;
-        let rate = match plan.engine_rate {
-            0 => DispatchRate::default(),
-            per_second => DispatchRate::messages_per_second(per_second),
-        };
-        self.ask(self.process.engine.begin_set_dispatch_rate(rate));
+        self.ask((self.process.engine).begin_set_dispatch_rate(plan.engine_rate()));
         for (topic, limit) in plan.topics.iter().map(|it| it.limits[0]).enumerate() {
             self.record(Event::Limited { topic, limit });
             self.open_producers(topic);

@@ -15,6 +15,8 @@ pub(super) enum Step {
     Flood,
     /// Lets both producers of a topic send without a pause to slow consumers.
     Compete,
+    /// Sends a large message to a new topic, while a flood of small ones to another outruns the disk.
+    SendBesideFlood,
     /// Lets a running job of `Workers` send a follow-up to its own topic.
     FollowUp,
     ReopenProducers,
@@ -68,6 +70,8 @@ pub(super) enum Step {
     SetPaused,
     SetRate,
     Limit,
+    /// Sets what a subscription, its topic and the engine have already.
+    SetAgain,
     Terminate,
     /// Terminates a topic that has new jobs for `Workers`, drains it, and creates it anew.
     WindDown,

@@ -28,6 +28,7 @@ mod rate;
 mod rejects;
 mod reports;
 mod retries;
+mod settings;
 mod shutdown;
 mod starts;
 mod stops;
@@ -47,6 +48,7 @@ pub(super) use self::reports::Reports;
 pub(super) use self::retries::Retries;
 pub(super) use self::timers::Timers;
 pub(super) use self::turns::Turns;
+pub(super) use self::waits::FLOOD_BYTES_MAX;
 use super::event::{Event, Moment};
 use super::history::History;
 use super::process::Process;
@@ -86,6 +88,7 @@ pub(super) fn general() -> Vec<Box<dyn Checker>> {
         Box::new(pipeline::Pipeline::default()),
         Box::new(loss::Loss::default()),
         Box::new(waits::Waits),
+        Box::new(settings::Settings),
         Box::new(view::View),
         Box::new(peek::Peek),
         Box::new(shutdown::Shutdown),

@@ -27,8 +27,9 @@ impl Checker for Outcomes {
             } => {
                 let (entry, plan) = (&history.entries[serial], history.plan);
                 let topic = &plan.topics[entry.topic];
+                let is_too_large = plan.is_too_large(entry.bytes, entry.run);
                 let has_cause = match outcome {
-                    Outcome::Stored(_) => !entry.is_resent,
+                    Outcome::Stored(_) => !entry.is_resent && !is_too_large,
                     Outcome::Duplicate(original) => {
                         entry.id.is_some() || (entry.is_resent && *original == Position::NOWHERE)
                     }
@@ -61,6 +62,7 @@ impl Checker for Outcomes {
                     Outcome::Refused(Refusal::DelayTooLong) => {
                         entry.due.is_some() && matches!(topic.limits[0], Limit::Ttl { .. })
                     }
+                    Outcome::Refused(Refusal::TooLarge) => is_too_large,
                     Outcome::Pending | Outcome::Hidden(_) => history.is_broken,
                 };
                 assert!(has_cause, "{outcome:?} for {entry:?}");

@@ -120,7 +120,7 @@ impl Truth {
         match why {
             Why::CaughtUp { .. } => !self.has_due_job,
             Why::Paused { .. } => known.is_paused,
-            Why::RateLimited { .. } => known.has_rate,
+            Why::RateLimited { .. } => known.rate.is_some(),
             Why::Delayed { .. } => self.may_be_delayed,
             // After a restart, a pass has to reach an entry before it counts.
             &Why::RedeliveryDelay { entries, .. } => {

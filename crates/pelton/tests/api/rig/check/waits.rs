@@ -1,5 +1,5 @@
 //! While the consumers pause, a send waits only if a lossless subscription can end the wait, and
-//! `explain` names it. Producers that compete for room share it.
+//! `explain` names it. Producers that compete for room share it, and a large message gets its turn.
 
 use pelton::Durability::Memory;
 
@@ -8,6 +8,9 @@ use crate::rig::event::Moment;
 use crate::rig::history::History;
 use crate::rig::plan::topic_name;
 use crate::rig::process::Process;
+
+/// A few times what the log of a simulated shard accepts before it has to write.
+pub(in crate::rig) const FLOOD_BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct Waits;
 
@@ -53,6 +56,9 @@ impl Checker for Waits {
                     first.max(second) < 100 || first.min(second) >= 20,
                     "one producer starves the other: {first} and {second}"
                 );
+            }
+            &Moment::Flooded { bytes } => {
+                assert!(bytes < FLOOD_BYTES_MAX, "a large message starves");
             }
             _ => {}
         }

@@ -18,7 +18,7 @@ use pelton::{Cancellation, Durability, Position};
 pub(super) use self::attempts::Attempt;
 pub(super) use self::job::{Job, State};
 use super::event::{Event, Outcome, Refusal, Seen};
-use super::plan::{Limit, Plan};
+use super::plan::{Limit, Plan, Rate};
 use super::step::Fate;
 
 /// An entry that the program has sent, or a copy that the engine has made of one.
@@ -113,7 +113,7 @@ pub(super) struct SubHistory {
     /// By their entries.
     pub(super) jobs: BTreeMap<usize, Job>,
     pub(super) is_paused: bool,
-    pub(super) has_rate: bool,
+    pub(super) rate: Option<Rate>,
     pub(super) has_sought: bool,
     /// For each key, the latest time until which its rate pays for its starts so far.
     keys_paid: BTreeMap<u32, Duration>,
@@ -297,7 +297,7 @@ impl<'p> History<'p> {
             Event::Outcome { entry, ref outcome } => self.set_outcome(entry, outcome.clone()),
             Event::Placed { entry } => self.entries[entry].placed = self.count,
             Event::SeekBegun { sub } => self.subs[sub].seek_began = self.count,
-            Event::RateSet { sub, rate, .. } => self.subs[sub].has_rate = rate.is_some(),
+            Event::RateSet { sub, rate, .. } => self.subs[sub].rate = rate,
             Event::Fenced | Event::Resumed { .. } | Event::Signalled { .. } => {}
             Event::ReaderOpened | Event::Read { .. } => {}
             Event::Started {

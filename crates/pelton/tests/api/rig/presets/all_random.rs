@@ -17,6 +17,7 @@ const STEPS: &[(usize, Step)] = &[
     (11, Step::Store(8)),
     (4, Step::Flood),
     (1, Step::Compete),
+    (1, Step::SendBesideFlood),
     (12, Step::FollowUp),
     (4, Step::ReopenProducers),
     (2, Step::SendMixed),
@@ -39,6 +40,7 @@ const STEPS: &[(usize, Step)] = &[
     (1, Step::Resubscribe),
     (4, Step::SetPaused),
     (2, Step::SetRate),
+    (2, Step::SetAgain),
     (1, Step::Terminate),
     (2, Step::WindDown),
     (2, Step::RecreateTopic),
@@ -192,7 +194,7 @@ fn draw_sub(world: &Simulation, topic: usize, plan: &Plan) -> SubPlan {
 fn draw_steps(world: &Simulation) -> Vec<(usize, Step)> {
     let has_floods = world.one_in(3);
     let factor = |weight, step| match step {
-        Step::Flood | Step::Compete => usize::from(has_floods),
+        Step::Flood | Step::Compete | Step::SendBesideFlood => usize::from(has_floods),
         Step::Drain | Step::Run(_) => 1,
         _ if weight > 10 => world.pick(&[1, 1, 2]),
         _ => world.pick(&[0, 0, 1, 1, 4]),
@@ -261,6 +263,10 @@ fn draw(world: &Simulation) -> Plan {
         plan.share_workers(first, later);
     }
     remove_wait_cycles(&mut plan);
+    // What a subscription passes on is a new message, which the limit would refuse.
+    if plan.subs.iter().all(|it| it.destinations.is_empty()) {
+        plan.lowered_entry_bytes = Some(4_000);
+    }
     plan
 }
 
@@ -308,6 +314,13 @@ fn every_promise_holds_with_all_features() {
     let mut required = Marks::all();
     required.retain(|&it| !it.ends_with("lease with a watermark"));
     // Each of these has a preset that sets up its conditions.
-    required.retain(|it| !["burst", "keyed sweep", "partial reject"].contains(it));
+    let elsewhere = [
+        "burst",
+        "keyed sweep",
+        "letter above a lowered limit",
+        "partial reject",
+        "suspects beside a free worker",
+    ];
+    required.retain(|it| !elsewhere.contains(it));
     campaign(|world, _| draw(world), 5, &required);
 }

@@ -14,3 +14,4 @@ mod rejects_random;
 mod spools_random;
 mod stages_random;
 mod streams_random;
+mod tenants_random;

@@ -1,5 +1,6 @@
 //! Carries out the steps. A step returns `None` if it has found nothing to act on.
 
+mod flooding;
 mod groups;
 mod mixed;
 mod operating;
@@ -42,6 +43,7 @@ impl Run<'_, '_> {
             }
             Step::Flood => self.flood()?,
             Step::Compete => self.compete()?,
+            Step::SendBesideFlood => self.send_beside_flood(shard)?,
             Step::FollowUp => self.follow_up()?,
             Step::SendMixed => self.send_mixed()?,
             Step::ReopenProducers => self.reopen_producers()?,
@@ -93,6 +95,7 @@ impl Run<'_, '_> {
                 let topic = self.pick_topic(|_, it| it.limits.len() > 1)?;
                 self.limit(topic, world.pick(&plan.topics[topic].limits))?;
             }
+            Step::SetAgain => self.set_again()?,
             Step::Terminate => {
                 self.terminate(self.pick_topic(|it, _| !plan.is_destination(it))?)?
             }

@@ -9,7 +9,7 @@ use pelton::policy::Letters;
 use crate::common::{submit_policy, try_finish};
 use crate::failed::Failed;
 use crate::rig::dice::{Dice, ms};
-use crate::rig::event::{Event, Outcome};
+use crate::rig::event::{Event, Moment, Outcome};
 use crate::rig::plan::{Limit, Rate, Style, SubPlan, topic_name};
 use crate::rig::run::Run;
 use crate::rig::step::{Form, Settle, Step};
@@ -228,6 +228,27 @@ impl Run<'_, '_> {
         if let Limit::Ttl { seconds } = limit {
             self.run_for(ms(1_000 * seconds));
         }
+        Some(())
+    }
+
+    pub(super) fn set_again(&mut self) -> Option<()> {
+        // A move writes its topic's record, and after a failed write every setting is stored again.
+        (self.requests.is_empty() && !self.is_broken()).then_some(())?;
+        let sub = self.pick_sub(|it| self.plan.topics[it.topic].durability.is_stored())?;
+        let (history, name) = (&self.judge.history, self.plan.sub_name(sub));
+        let (topic, known) = (self.plan.topic_of(sub), &history.subs[sub]);
+        let policy = topic.policy(history.topics[self.plan.subs[sub].topic].limit);
+        let (is_paused, rate) = (known.is_paused, known.rate.map(Rate::policy));
+        drop(self.world.take_written_keys());
+        for part in self.process.parts_of(sub) {
+            self.ask(part.update_policy_async(|it| it.clone_from(&policy)))?;
+            self.ask(part.begin_set_compaction(topic.is_compacted))?;
+            self.ask(part.begin_set_paused(&name, is_paused))?;
+            self.ask(part.begin_set_subscription_dispatch_rate(&name, rate))?;
+        }
+        self.ask((self.process.engine).begin_set_dispatch_rate(self.plan.engine_rate()))?;
+        let keys = self.world.take_written_keys();
+        self.probe(Moment::SetAgain { keys });
         Some(())
     }
 

@@ -94,6 +94,7 @@ fn outcome_of_send(error: Option<SendError>) -> Outcome {
     Outcome::Refused(match error {
         None | Some(SendError::WouldBlock { .. }) => Refusal::Unsent,
         Some(SendError::DiskFull { .. }) => Refusal::DiskFull,
+        Some(SendError::TooLarge { .. }) => Refusal::TooLarge,
         Some(SendError::Terminated { .. }) => Refusal::Terminated,
         Some(error) => return Outcome::Hidden(error.to_string()),
     })

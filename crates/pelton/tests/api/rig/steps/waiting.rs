@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pelton::diagnostics::Why;
+
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Moment, Seen};
 use crate::rig::label::Label;
@@ -73,11 +75,19 @@ impl Run<'_, '_> {
             }
         }
         free.dedup();
+        let first = free.first().copied();
         self.probe(Moment::Rested {
             since,
             free,
             sleepers,
         });
+        let is_excluded =
+            |it: &Why| matches!(it, Why::CrashRecovery { waits_for, .. } if waits_for.is_some());
+        if self.judge.history.crashes > 1
+            && first.is_some_and(|it| self.process.whys(it).iter().any(is_excluded))
+        {
+            self.marks.hit("suspects beside a free worker");
+        }
         if self.world.one_in(4) {
             self.sample();
         }
@@ -150,6 +160,10 @@ impl Run<'_, '_> {
                 letter.ack();
                 if self.has_left_its_batch(sub, &seen) {
                     self.marks.hit("partial reject");
+                }
+                let bytes = seen.messages[0].payload.0.len();
+                if self.plan.is_too_large(bytes, self.judge.history.restarts) {
+                    self.marks.hit("letter above a lowered limit");
                 }
                 self.record(Event::Letter { sub, seen });
                 flush = Some(sub);

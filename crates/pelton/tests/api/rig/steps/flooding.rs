@@ -1,0 +1,90 @@
+//! A large message beside a flood. Both go to topics outside the plan, which are deleted afterwards.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use pelton::Durability::{Synced, Written};
+use pelton::{Producer, Receipt};
+
+use crate::rig::check::FLOOD_BYTES_MAX;
+use crate::rig::dice::Dice;
+use crate::rig::event::Moment;
+use crate::rig::process::PATIENCE;
+use crate::rig::run::Run;
+use crate::rig::step::Step;
+
+/// Most of a simulated segment.
+const LARGE_BYTES: usize = 700 << 10;
+/// Twice what the log accepts before it has to write.
+const QUEUED_BYTES: usize = 1 << 20;
+const NAMES: [&str; 2] = ["flood", "large"];
+
+/// A producer that keeps its queue filled.
+struct Flood {
+    producer: Producer,
+    payload: Vec<u8>,
+    waiting: VecDeque<Receipt>,
+}
+
+impl Flood {
+    /// Replaces the messages that have been stored, and returns their bytes.
+    fn refill(&mut self) -> usize {
+        let mut stored = 0;
+        while let Some(result) = self.waiting.front().and_then(Receipt::try_get) {
+            result.unwrap();
+            self.waiting.pop_front();
+            stored += self.payload.len();
+        }
+        while self.waiting.len() * self.payload.len() < QUEUED_BYTES
+            && let Ok(receipt) = self.producer.try_send(&self.payload)
+        {
+            self.waiting.push_back(receipt);
+        }
+        stored
+    }
+}
+
+impl Run<'_, '_> {
+    pub(super) fn send_beside_flood(&mut self, shard: usize) -> Option<()> {
+        let is_refused = self.plan.has(Step::FillDisk)
+            || (self.plan).is_too_large(LARGE_BYTES, self.judge.history.restarts);
+        (!is_refused && !self.is_broken()).then_some(())?;
+        let [flooder, producer] = NAMES.map(|it| self.open_outside(it, shard));
+        let mut flood = Flood {
+            producer: flooder?,
+            // The smaller ones take the shared tail.
+            payload: vec![0; self.world.pick(&[8_000, 60_000])],
+            waiting: VecDeque::new(),
+        };
+        self.pour(&mut flood, |bytes| bytes >= QUEUED_BYTES);
+        let receipt = producer?.try_send(vec![0; LARGE_BYTES]).unwrap();
+        let is_stored = || receipt.try_get().map(Result::unwrap).is_some();
+        let bytes = self.pour(&mut flood, |it| is_stored() || it >= FLOOD_BYTES_MAX);
+        self.probe(Moment::Flooded { bytes });
+        let receipts = std::mem::take(&mut flood.waiting);
+        drop(flood);
+        receipts.into_iter().for_each(|it| _ = self.ask(it));
+        for name in NAMES {
+            self.ask(self.process.engine.begin_delete_topic(name))?;
+        }
+        Some(())
+    }
+
+    fn open_outside(&mut self, name: &str, shard: usize) -> Option<Producer> {
+        let durability = self.world.pick(&[Written, Synced]);
+        let topic = self.ask((self.process.engine.topic(name).durability(durability)).begin())?;
+        self.ask((self.process.engine).begin_move_topic(name, shard as u32, "test"))?;
+        self.ask(topic.producer().begin())
+    }
+
+    /// Keeps the flood going until `is_done` accepts the bytes that it has stored, and returns those.
+    fn pour(&mut self, flood: &mut Flood, is_done: impl Fn(usize) -> bool) -> usize {
+        let (began, mut bytes) = (self.process.now(), 0);
+        while !is_done(bytes) {
+            assert!(self.process.now() < began + PATIENCE, "a flood stalls");
+            bytes += flood.refill();
+            self.run_for(Duration::from_micros(50));
+        }
+        bytes
+    }
+}

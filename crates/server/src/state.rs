@@ -55,7 +55,7 @@ pub(crate) struct Shared {
 /// Limits on client connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The advertised maximum message size. A frame may be 10 KiB larger.
+    /// The advertised maximum message size. A frame with a message may be 10 KiB larger.
     pub message_bytes_max: u32,
     /// The maximum frame size before CONNECTED.
     pub prelogin_frame_bytes_max: u32,

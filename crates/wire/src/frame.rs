@@ -20,6 +20,10 @@ pub const PRELOGIN_FRAME_BYTES_MAX: u32 = 64 << 10;
 /// Default message size limit, which clients assume if CONNECTED specifies none.
 pub const MESSAGE_BYTES_MAX: u32 = 5 << 20;
 
+/// Size limit of a frame without content, however small messages must be. A client can ack thousands of
+/// messages in one, and repeats it after each refusal.
+pub const COMMAND_FRAME_BYTES_MAX: u32 = frame_bytes_max(MESSAGE_BYTES_MAX);
+
 /// The result of [`split`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[expect(
@@ -97,6 +101,15 @@ pub fn split(received: &[u8], frame_bytes_max: u32) -> Result<Split<'_>, Protoco
     let command = Command::decode(command)?;
     let frame = Frame { command, content };
     Ok(Split::Complete { frame, bytes })
+}
+
+/// Returns whether the first frame is known to have content, which its first eight bytes show.
+#[must_use]
+pub fn has_content(received: &[u8]) -> bool {
+    length(received).is_some_and(|(frame_bytes, rest)| {
+        let within = frame_bytes.saturating_sub(LENGTH_BYTES as u32);
+        length(rest).is_some_and(|(command_bytes, _)| command_bytes < within)
+    })
 }
 
 /// Decodes the command of the first frame, whose content may be incomplete. Returns `None` if the

@@ -31,8 +31,8 @@ pub use entry::{Entry, checksum_of, encode_entry, encode_entry_before, encode_se
 pub use error::{Malformed, ProtocolError};
 #[cfg(feature = "commands")]
 pub use frame::{
-    Frame, MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, Split, encode, encode_before,
-    frame_bytes_max, peek_command, split,
+    COMMAND_FRAME_BYTES_MAX, Frame, MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, Split, encode,
+    encode_before, frame_bytes_max, has_content, peek_command, split,
 };
 pub use metadata::{
     BrokerEntryMetadata, Chunk, Compression, EncryptionKey, MessageMetadata, SingleMessageMetadata,

@@ -1,6 +1,6 @@
 //! Which acks apply, and their responses.
 
-use pelton_testkit::{Client, Server};
+use pelton_testkit::{Client, Server, send_frame};
 use pelton_wire::ServerError::{ConsumerNotFound, NotAllowed};
 use pelton_wire::commands::AckType::{Cumulative, Individual};
 use pelton_wire::commands::{Ack, SubType, Unsubscribe};
@@ -111,4 +111,19 @@ fn a_large_ack_gets_one_response() {
     assert_eq!(client.try_ack(2, Individual, &named), Some(NotAllowed));
     assert_eq!(server.stat("msgBacklog"), 2);
     assert_eq!(client.try_ack(2, Individual, &named[1..]), None);
+}
+
+#[test]
+fn the_limit_on_messages_applies_only_to_frames_with_a_payload() {
+    let server = Server::start(&["--max-message-bytes", "10240"]);
+    let (mut client, ids) = with_unacked(&server, SubType::Shared);
+    // The second frame is so large that it needs memory from the budget.
+    for (id, count) in [(ids[0], 5_000), (ids[1], 20_000)] {
+        assert_eq!(client.try_ack(2, Individual, &vec![id; count]), None);
+    }
+    assert_eq!(server.stat("msgBacklog"), 2);
+    // Its first bytes are enough for the refusal.
+    client.write(&send_frame(1, 4, &[0; 25_000])[..8]);
+    client.wait_closed();
+    server.expect_log(&["frame too large", "the limit is 20480"]);
 }

@@ -15,7 +15,9 @@ use std::task::Waker;
 use pelton_shard::broker::storage::LARGE_BYTES;
 use pelton_shard::net::{Ready, Sockets};
 use pelton_wire::commands::{Command, Ping, Pong, Unsupported};
-use pelton_wire::{NO_ID, ServerError, Split, frame_bytes_max, split};
+use pelton_wire::{
+    COMMAND_FRAME_BYTES_MAX, NO_ID, ServerError, Split, frame_bytes_max, has_content, split,
+};
 
 use super::close::CloseReason;
 use super::consumer::Consumers;
@@ -224,12 +226,14 @@ impl Connection {
     ) -> Result<(usize, usize), CloseReason> {
         let (mut consumed, mut frames) = (0, 0);
         while consumed < input.len() {
-            let max = match self.is_connected() {
-                true => frame_bytes_max(cx.shared.limits.message_bytes_max),
-                false => cx.shared.limits.prelogin_frame_bytes_max,
+            let (rest, limits) = (&input[consumed..], &cx.shared.limits);
+            let max = match frame_bytes_max(limits.message_bytes_max) {
+                _ if !self.is_connected() => limits.prelogin_frame_bytes_max,
+                ..COMMAND_FRAME_BYTES_MAX if !has_content(rest) => COMMAND_FRAME_BYTES_MAX,
+                max => max,
             };
             // Borrowed, because `?` would copy the large command.
-            let parsed = split(&input[consumed..], max);
+            let parsed = split(rest, max);
             let (frame, bytes) = match &parsed {
                 Ok(Split::Complete { frame, bytes }) => (frame, *bytes),
                 Ok(Split::Partial { .. }) => break,

@@ -1,9 +1,13 @@
 //! Monotonic and wall clocks.
 
+mod skew;
+
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use self::skew::{SkewWatch, has_kernel_rejected_counter};
 
 /// A handle checks the counter against the kernel's clock whenever a reading differs from its last
 /// one above this many bits: every 17 ms, and at once after a larger jump in either direction.
@@ -14,8 +18,8 @@ const TOLERANCE_NS: u64 = 10_000;
 /// A monotonic nanosecond clock. All handles in a process share one origin.
 ///
 /// Reads the time stamp counter if it is invariant (11 ns, against 28 ns for `Instant`) and the
-/// kernel's clock otherwise. A handle used by one thread never goes backwards, even if
-/// the counters of two CPUs differ, so each thread should have its own clone.
+/// kernel's clock otherwise, or once the counters of two CPUs are found to differ. A handle used by one
+/// thread never goes backwards, even until then, so each thread should have its own clone.
 ///
 /// It follows `CLOCK_BOOTTIME`, which never steps and goes on in a suspend. A suspend or a VM migration
 /// may stop the counter, reset it or make it jump. The clock then continues from the kernel's.
@@ -34,9 +38,12 @@ enum Source {
 
 struct Origin {
     clock: quanta::Clock,
-    /// Nanoseconds per 2^32 ticks if `clock` reads the time stamp counter, and otherwise 0. A call of
+    /// Nanoseconds per 2^32 ticks while the time stamp counter is read directly, and otherwise 0. A call of
     /// `clock` is inlined only with LTO, and takes twice the instructions.
-    tick_scale: u64,
+    tick_scale: AtomicU64,
+    /// Whether only the kernel's clock is read.
+    is_counter_rejected: AtomicBool,
+    skew: SkewWatch,
     /// Reads the kernel's clock.
     kernel_ns: fn() -> u64,
     started_ns: u64,
@@ -49,7 +56,9 @@ impl Origin {
         let (before, raw, after) = (ticks(), clock.raw(), ticks());
         let is_counter = before != 0 && (before..=after).contains(&raw);
         let origin = Origin {
-            tick_scale: u64::from(is_counter) * clock.delta_as_nanos(0, 1 << 32),
+            tick_scale: AtomicU64::new(u64::from(is_counter) * clock.delta_as_nanos(0, 1 << 32)),
+            is_counter_rejected: AtomicBool::new(false),
+            skew: SkewWatch::default(),
             clock,
             kernel_ns,
             started_ns: kernel_ns(),
@@ -63,24 +72,37 @@ impl Origin {
         (self.kernel_ns)().saturating_sub(self.started_ns)
     }
 
-    #[inline(always)]
-    fn counter_ns(&self) -> u64 {
-        match self.tick_scale {
-            0 => self.portable_counter_ns(),
-            scale => (u128::from(ticks()).wrapping_mul(scale.into()) >> 32) as u64,
-        }
+    fn reject_counter(&self) {
+        self.is_counter_rejected.store(true, Ordering::Relaxed);
+        self.tick_scale.store(0, Ordering::Relaxed);
     }
 
-    #[inline(never)]
-    fn portable_counter_ns(&self) -> u64 {
-        self.clock.delta_as_nanos(0, self.clock.raw())
+    fn counter_ns(&self) -> u64 {
+        match self.tick_scale.load(Ordering::Relaxed) {
+            0 => self.clock.delta_as_nanos(0, self.clock.raw()),
+            scale => scaled_ticks(scale),
+        }
     }
 
     #[inline(always)]
     fn read(&self, last_ns: u64) -> u64 {
-        let read = self
-            .counter_ns()
-            .wrapping_add(self.offset_ns.load(Ordering::Relaxed));
+        match self.tick_scale.load(Ordering::Relaxed) {
+            0 => self.read_indirectly(last_ns),
+            scale => self.correct(scaled_ticks(scale), last_ns),
+        }
+    }
+
+    #[inline(never)]
+    fn read_indirectly(&self, last_ns: u64) -> u64 {
+        match self.is_counter_rejected.load(Ordering::Relaxed) {
+            true => self.elapsed_ns(),
+            false => self.correct(self.counter_ns(), last_ns),
+        }
+    }
+
+    #[inline(always)]
+    fn correct(&self, counter_ns: u64, last_ns: u64) -> u64 {
+        let read = counter_ns.wrapping_add(self.offset_ns.load(Ordering::Relaxed));
         match (read ^ last_ns) >> CHECK_BITS {
             0 => read,
             _ => self.read_checked(),
@@ -98,6 +120,12 @@ impl Origin {
         if (before.saturating_sub(TOLERANCE_NS)..=after + TOLERANCE_NS).contains(&read) {
             return read;
         }
+        if self
+            .skew
+            .on_correction(before, before.wrapping_sub(read).cast_signed())
+        {
+            self.reject_counter();
+        }
         // The earlier bound: a clock that lags catches up, while one that is ahead has to stall.
         self.offset_ns
             .store(before.wrapping_sub(counter), Ordering::Relaxed);
@@ -112,6 +140,12 @@ pub(crate) fn boot_time_ns() -> u64 {
     // SAFETY: `now` is writable. Every supported kernel has this clock, so the call cannot fail.
     unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut now) };
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
+}
+
+/// Returns the time stamp counter in nanoseconds, of which there are `scale` in 2^32 ticks.
+#[inline(always)]
+fn scaled_ticks(scale: u64) -> u64 {
+    (u128::from(ticks()).wrapping_mul(scale.into()) >> 32) as u64
 }
 
 /// Returns the time stamp counter, or 0 on an architecture without one.
@@ -136,7 +170,13 @@ impl Clock {
     #[must_use]
     pub fn new() -> Self {
         static ORIGIN: OnceLock<Origin> = OnceLock::new();
-        let origin = ORIGIN.get_or_init(|| Origin::new(quanta::Clock::new(), boot_time_ns));
+        let origin = ORIGIN.get_or_init(|| {
+            let origin = Origin::new(quanta::Clock::new(), boot_time_ns);
+            if has_kernel_rejected_counter() {
+                origin.reject_counter();
+            }
+            origin
+        });
         Self {
             source: Source::Real(origin),
             last_ns: AtomicU64::new(0),
@@ -286,6 +326,33 @@ mod tests {
         counter.increment(awake_ns);
         KERNEL_NS.fetch_add(NIGHT_NS + awake_ns, Ordering::Relaxed);
         assert_eq!(clock.now_ns() - before, NIGHT_NS + awake_ns);
+    }
+
+    #[test]
+    fn a_latency_between_two_cpus_whose_counters_differ_becomes_true() {
+        const LATENCY_NS: u64 = 41_000;
+        static KERNEL_NS: AtomicU64 = AtomicU64::new(1);
+        for skew_ns in [50_000, 3_000_000, 30_000_000] {
+            let (source, counter) = quanta::Clock::mock();
+            let origin = Origin::new(source, || KERNEL_NS.load(Ordering::Relaxed));
+            let sender = Clock {
+                source: Source::Real(Box::leak(Box::new(origin))),
+                last_ns: AtomicU64::new(0),
+            };
+            let receiver = sender.clone();
+            let read_after = |ns: u64, clock: &Clock, skew_ns: u64| {
+                let kernel_ns = KERNEL_NS.fetch_add(ns, Ordering::Relaxed) + ns;
+                counter.decrement(counter.value());
+                counter.increment(kernel_ns + skew_ns);
+                clock.now_ns()
+            };
+            let latencies = Vec::from_iter((0..1_000).map(|_| {
+                let sent_ns = read_after(1_000_000, &sender, 0);
+                read_after(LATENCY_NS, &receiver, skew_ns).wrapping_sub(sent_ns)
+            }));
+            let wrong = latencies.iter().rposition(|it| *it != LATENCY_NS);
+            assert!(wrong < Some(200), "{skew_ns}: {wrong:?}");
+        }
     }
 
     /// Case CLOCK-BACKWARDS: both time sources step backwards.

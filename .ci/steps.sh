@@ -159,9 +159,10 @@ c() {
   bash tests/c/run.sh abi c_tests hosts cpp_tests outside subproject languages service
 }
 
-# Installs NATS and SeaweedFS.
+# Installs NATS, SeaweedFS and promtool.
 cluster_tools() {
   need curl openssl util-linux
+  ((EUID != 0)) || with_apt_lock install_once install_prometheus
   bash tests/cluster/run.sh list >/dev/null
 }
 

@@ -75,5 +75,18 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The object store fails for {{ $labels.instance }}, so its log in JetStream grows. Run pelton cluster status.
+          summary: A request of {{ $labels.instance }} to the object store keeps failing. Run pelton cluster status.
           runbook: docs/reference/TROUBLESHOOTING.md#peltonobjectstorefailing
+      - alert: PeltonNatsFailing
+        expr: pelton_cluster_nats_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A request of {{ $labels.instance }} to NATS keeps failing. Run pelton cluster status.
+          runbook: docs/reference/TROUBLESHOOTING.md#peltonnatsfailing
+      - alert: PeltonShardFailed
+        expr: increase(pelton_cluster_shard_failures_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A logical shard has failed on {{ $labels.instance }}. See shard_failed in its log.
+          runbook: docs/reference/TROUBLESHOOTING.md#peltonshardfailed

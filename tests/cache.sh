@@ -37,6 +37,14 @@ install_conda() { # DIRECTORY PACKAGE=VERSION
   command -v micromamba >/dev/null && micromamba create -qy -p "$1" -c conda-forge "$2"
 }
 
+# Installing Debian's package would start a system service, so it is only unpacked. Later releases of Debian have
+# promtool in a package of its own.
+install_prometheus() ( # DIRECTORY
+  unpack() { apt-get download -qq "$1" && dpkg-deb --extract "$1"_*.deb . && rm "$1"_*.deb; }
+  mkdir "$1" && cd "$1" && { unpack prometheus || { apt-get update -qq && unpack prometheus; }; } &&
+    { [[ -x usr/bin/promtool ]] || unpack promtool; } && ln -s usr/bin bin
+)
+
 install_go() { GOBIN=$1/bin go install "$2"; } # DIRECTORY PACKAGE@VERSION
 
 install_npm() { # DIRECTORY PACKAGE@VERSION...

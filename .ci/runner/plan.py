@@ -116,8 +116,8 @@ DEFAULT = (
 FULL = (
     Step("build_campaigns", lane=COMPUTING, is_urgent=True, holds=CAMPAIGN_DIR, prepares=True),
     Step("build_old_release", (*BUILD, *OPTIMIZED), lane=COMPUTING, is_urgent=True, prepares=True),
-    Step("cluster_1", CLUSTER_NEEDS, CLUSTER, lane=WAITING, is_urgent=True),
-    Step("cluster_2", CLUSTER_NEEDS, CLUSTER, lane=WAITING, is_urgent=True),
+    Step("cluster_1", CLUSTER_NEEDS, (*CLUSTER, *PACKAGING), lane=WAITING, is_urgent=True),
+    Step("cluster_2", CLUSTER_NEEDS, (*CLUSTER, *PACKAGING), lane=WAITING, is_urgent=True),
     Step("build_release", lane=COMPUTING, holds=RELEASE_DIR, prepares=True),
     Step("seeds", ("build_simulator",), SIMULATOR, lane=COMPUTING, is_seeded=True),
     Step("counts", programs=("valgrind",), lane=COMPUTING),

@@ -40,6 +40,8 @@ FAULTS = {
     "PeltonShardsUnserved": ("pelton_cluster_unserved_shards", "0x30 2x30"),
     "PeltonJetStreamFull": ("pelton_cluster_jetstream_refusals_total", "3x30 3+1x30"),
     "PeltonObjectStoreFailing": ("pelton_cluster_object_store_failing", "0x30 1x30"),
+    "PeltonNatsFailing": ("pelton_cluster_nats_failing", "0x30 1x30"),
+    "PeltonShardFailed": ("pelton_cluster_shard_failures_total", "3x30 3+1x30"),
 }
 KEY_RATE = ("PeltonSubscriptionThrottled", ("pelton_subscription_key_throttled_seconds_total", "0+6x30 180+60x30"))
 # The alerts that also fire for a counter which is above zero in the first scrape of a target.

@@ -7,17 +7,9 @@ cd "$(dirname "$0")"
 # shellcheck source=common.sh
 source common.sh
 
-# Installing Debian's package would start a system service, so it is only unpacked.
-unpack() { # PACKAGE
-  (cd "$work" && apt-get download "$1" && dpkg-deb --extract "$1"_*.deb .)
-}
-
-if [[ -z ${PROMETHEUS_BIN:-} ]]; then
-  PROMETHEUS_BIN=$work/usr/bin
-  if ! { unpack prometheus && { [[ -x $PROMETHEUS_BIN/promtool ]] || unpack promtool; }; } >"$work/apt" 2>&1; then
-    not_run Prometheus "$work/apt"
-    exit 0
-  fi
+if [[ -z ${PROMETHEUS_BIN:-} ]] && ! PROMETHEUS_BIN=$(install_once install_prometheus 2>"$work/apt")/bin; then
+  not_run Prometheus "$work/apt"
+  exit 0
 fi
 need_python
 [[ -n ${PELTON_SERVICE:-} ]] || cargo build -q --workspace --locked --example scraped_service

@@ -32,8 +32,11 @@ class Cluster:
             *("--cluster-name", self.name),
         ]
 
-    def start(self, sizes=SMALL_SIZES, has_proxies=False, disable=None, program=None):
-        """Returns once each node serves its share. `disable` names the safeguards to turn off."""
+    def start(self, sizes=SMALL_SIZES, has_proxies=False, disable=None, program=None, s3_urls=None):
+        """Returns once each node serves its share. `disable` names the safeguards to turn off.
+
+        `s3_urls` has another address of the object store for each node.
+        """
         env = self.infra.s3.client_env | ({"PELTON_CLUSTER_DISABLE": disable} if disable else {})
         program = unsafe_binary() if disable else program
         for name in ("n1", "n2", "n3"):
@@ -41,7 +44,7 @@ class Cluster:
             if has_proxies:
                 self.links[name] = NatsLink([server.port for server in self.infra.jetstream.servers])
                 urls = ",".join(f"nats://127.0.0.1:{port}" for port in self.links[name].ports)
-            self.add_node(name, sizes, urls, env, program)
+            self.add_node(name, sizes, urls, env | ({"AWS_ENDPOINT": s3_urls[name]} if s3_urls else {}), program)
         self.start_nodes()
         self.wait_even()
         for node, safeguard in itertools.product(self.nodes, disable.split(",") if disable else []):

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import signal
 import socket
 
 from processes import Process, free_port
@@ -29,6 +30,7 @@ class NatsServer(Process):
 
     def configure(self, limit):
         """Sets the bytes that JetStream may store from the next start on."""
+        self._limit = limit
         self._config.write_text(
             CONFIG.format(
                 name=self.name,
@@ -39,6 +41,13 @@ class NatsServer(Process):
                 extra=self._extra,
             )
         )
+
+    def reload(self, extra: str) -> None:
+        """Returns once the server runs with another `extra`."""
+        reloads, self._extra = self.output().count("Reloaded server configuration"), extra
+        self.configure(self._limit)
+        self.signal(signal.SIGHUP)
+        until(f"{self.name} has reloaded", lambda: self.output().count("Reloaded server configuration") > reloads)
 
     def report(self, page):
         return request("GET", f"{self.monitor_url}/{page}").json()
@@ -92,6 +101,7 @@ class JetStream:
     def __init__(self, binary, work, extra="", limit=None, has_proxies=False):
         """`extra` is added to each server's configuration. With proxies, `links` has one for each pair of servers."""
         self.binary, self.servers, self.links = binary, [], {}
+        self._clusters = []
         routes = {f"nats{number}": free_port() for number in (1, 2, 3)}
         for name, route in routes.items():
             peers, advertise = routes.values(), ""
@@ -104,8 +114,13 @@ class JetStream:
                 peers, advertise = [it.ports[0] for it in links.values()], f', advertise: "127.0.0.1:{dead_end.ports[0]}"'
             urls = ", ".join(f'"nats://127.0.0.1:{port}"' for port in peers)
             cluster = f"cluster {{ name: test, listen: 127.0.0.1:{route}, routes: [{urls}]{advertise} }}\n"
+            self._clusters.append(cluster)
             self.servers.append(NatsServer(binary, work, name, cluster + extra, limit))
         self.urls = ",".join(server.url for server in self.servers)
+
+    def reload(self, extra: str) -> None:
+        for server, cluster in zip(self.servers, self._clusters):
+            server.reload(cluster + extra)
 
     def wait_healthy(self):
         for server in self.servers:

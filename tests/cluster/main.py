@@ -11,6 +11,7 @@ import traceback
 import unittest
 from pathlib import Path
 
+import failing_requests
 import faults
 import old_backups
 import one_port
@@ -38,7 +39,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
     for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, many_packs, *faults.SCENARIOS)
 }
 TESTS |= {s.__name__: s for s in (pair_atomic, resent_backlog, *recovery.SCENARIOS)}
-TESTS |= {s.__name__: s for s in (*placement.SCENARIOS, *one_port.SCENARIOS)}
+TESTS |= {s.__name__: s for s in (*failing_requests.SCENARIOS, *placement.SCENARIOS, *one_port.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (compat_spread, spread_features, *spread.SCENARIOS, *steps.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (compat_attempts, rolling_upgrade)} | old_backups.SCENARIOS
 SCENARIOS = TESTS | {s.__name__: s for s in (bench, bench_packs, freeze, *old_backups.GENERATORS)}

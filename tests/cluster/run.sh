@@ -13,7 +13,7 @@
 # `rolling_upgrade` needs pelton-old there, which build_old.sh builds; PELTON_OLD names another path.
 # `late_step` and the scenarios of steps.py repeat each kill 20 times; TIMES names another number.
 # Missing programs are installed in the cache of tests/cache.sh.
-# NATS_SERVER, WEED and PYTHON (with pulsar-client and nkeys) name others.
+# NATS_SERVER, WEED, PROMTOOL and PYTHON (with pulsar-client and nkeys) name others.
 # Logs and histories are kept after a failure, or with KEEP=1.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -35,7 +35,12 @@ if [[ -z ${WEED:-} ]]; then
     fail "SeaweedFS is missing: install micromamba, or put its weed on PATH"
 fi
 
+# Only a few scenarios need it, and they fail without it.
+if [[ -z ${PROMTOOL:-} && ${1:-} != up && ${1:-} != infra ]]; then
+  PROMTOOL=$(command -v promtool) || PROMTOOL=$(install_once install_prometheus)/bin/promtool || PROMTOOL=promtool
+fi
+
 [[ -n ${PYTHON:-} ]] || PYTHON=$(pulsar_python)
 
-export NATS_SERVER WEED PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
+export NATS_SERVER WEED PROMTOOL PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
 exec "$PYTHON" "$here/main.py" "$@"

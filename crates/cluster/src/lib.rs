@@ -16,6 +16,7 @@
 //! | `volume` | the files of a logical shard |
 //! | `log` | the fenced, replicated log of changes to those files |
 //! | `jetstream`, `objects` | access to NATS and to the object store |
+//! | `retries` | the requests that keep failing, which make a node unhealthy |
 //! | `holds` | delays writes for a backup or a full JetStream |
 //! | `threads`, `task`, `options`, `sealed`, `error` | runtimes, tasks, configuration, checksummed values and errors |
 //!
@@ -49,6 +50,7 @@ mod node;
 mod objects;
 mod options;
 mod placement;
+mod retries;
 mod sealed;
 mod task;
 mod threads;

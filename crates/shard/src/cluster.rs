@@ -185,8 +185,16 @@ pub struct Status {
     /// False while that node cannot renew its ownership lease. Its shards are then paused, and its
     /// view is old.
     pub has_lease: bool,
-    /// Why that node cannot use the object store.
+    /// The error of a request of that node to the object store that keeps failing.
     pub object_store_error: Option<String>,
+    /// The same for NATS.
+    pub nats_error: Option<String>,
+    /// What those requests are for, without the names of hosts or buckets.
+    #[serde(default)]
+    pub failing_requests: Vec<String>,
+    /// How often a logical shard has failed on that node since its start.
+    #[serde(default)]
+    pub shard_failures: u64,
     /// Whether it leaves its shards to other nodes, because they can use the object store.
     pub is_giving_way: bool,
     /// Its use of JetStream and the object store.
@@ -241,7 +249,8 @@ pub struct NodeStatus {
     pub shards: usize,
     /// Their load, in percent of one CPU.
     pub load: f64,
-    /// Why a logical shard has recently failed on it. Other nodes are then preferred.
+    /// Why one of its requests keeps failing, or a logical shard has recently failed on it. Other nodes are
+    /// then preferred.
     pub error: Option<String>,
 }
 

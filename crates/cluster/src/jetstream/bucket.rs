@@ -22,6 +22,7 @@ use super::nats::{
     Nats, REPLICAS, RETRY_DELAY, check_stream, current_bounds, error_code, retry_during_election,
 };
 use crate::error::{Error, Result};
+use crate::retries::{Request, Retry};
 use crate::task::boxed;
 
 /// The silence after which the leader is asked whether a change was missed.
@@ -55,6 +56,7 @@ impl Bucket {
         let follower = Follower {
             store: store.clone(),
             elections: nats.elections.clone(),
+            retry: nats.retries.begin(),
             changes,
             republished,
             order: Order {
@@ -208,6 +210,7 @@ impl<F: FnMut(&str, &[u8], u64)> Order<F> {
 struct Follower<F> {
     store: Store,
     elections: Elections,
+    retry: Retry,
     /// The prefix of republished subjects.
     changes: String,
     republished: Subscriber,
@@ -238,7 +241,11 @@ impl<F: FnMut(&str, &[u8], u64)> Follower<F> {
     fn apply_next(&mut self, message: Message) -> bool {
         match self.parse(message) {
             Some((revision, change)) if revision == self.order.next() => {
-                self.order.push(revision, change)
+                self.order.push(revision, change);
+                // Nothing was missed, and a busy bucket is not asked again.
+                if self.order.held.is_empty() {
+                    self.retry.on_success();
+                }
             }
             Some((revision, _)) if revision < self.order.next() => {}
             _ => return false,
@@ -253,6 +260,12 @@ impl<F: FnMut(&str, &[u8], u64)> Follower<F> {
     }
 
     async fn catch_up(&mut self) -> Result<()> {
+        let result = self.read_to_end().await;
+        self.retry.record(Request::Bucket, &result);
+        result
+    }
+
+    async fn read_to_end(&mut self) -> Result<()> {
         let Store {
             name,
             prefix,

@@ -26,6 +26,7 @@ use super::security::{parse_servers, refusal_hint, secure, without_credentials};
 use crate::error::{Error, Result};
 use crate::holds::{Holds, Notice};
 use crate::options::Options;
+use crate::retries::Retries;
 use crate::task::boxed;
 
 /// The replicas of every stream.
@@ -64,6 +65,8 @@ pub(crate) struct Nats {
     pub(crate) setup: Context,
     /// Shared by all connections of a node.
     pub(crate) holds: Holds,
+    /// Also shared, and with the node's object store.
+    pub(crate) retries: Retries,
     pub(crate) elections: Elections,
     notices: Subject,
     /// The server for the next reconnection.
@@ -101,6 +104,7 @@ impl Nats {
             elections: Elections::follow(&client).await?,
             client,
             holds: connector.holds.clone(),
+            retries: connector.retries.clone(),
             notices: connector.notices.clone(),
             next_server,
             has_peers: Arc::default(),
@@ -222,12 +226,13 @@ impl Nats {
 
     /// Returns the largest payload that leaves room for headers.
     pub(crate) fn payload_bytes_max(&self) -> usize {
-        self.client
-            .server_info()
-            .max_payload
-            .clamp(2 << 10, 1 << 20)
-            - (1 << 10)
+        payload_bytes_max(&self.client)
     }
+}
+
+/// Like [`Nats::payload_bytes_max`], for any connection.
+pub(super) fn payload_bytes_max(client: &Client) -> usize {
+    client.max_payload().clamp(2 << 10, 1 << 20) - (1 << 10)
 }
 
 /// The servers, and the timeouts, credentials and TLS settings that all connections share.
@@ -237,6 +242,7 @@ pub(crate) struct Connector {
     options: ConnectOptions,
     refusal_hint: String,
     holds: Holds,
+    retries: Retries,
     notices: Subject,
 }
 
@@ -259,6 +265,7 @@ impl Connector {
             servers: servers.into_iter().map(without_credentials).collect(),
             refusal_hint: refusal_hint(options),
             holds: Holds::default(),
+            retries: Retries::default(),
             notices: format!("{}.notices", options.name).into(),
         })
     }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
 use pelton_shard::log;
 
-use super::nats::{Connector, Nats, attempt_context, check_version, host_of};
+use super::nats::{Connector, Nats, attempt_context, check_version, host_of, payload_bytes_max};
 use crate::error::{Error, Result};
 use crate::task::boxed;
 
@@ -130,6 +130,13 @@ impl Servers {
     pub(crate) fn find(&self, name: &str) -> Option<Server> {
         let (server, _) = self.connected().find(|(_, it)| it.server_name == name)?;
         Some(server.clone())
+    }
+
+    /// Returns the largest payload that all connected servers take, since any of them can be a leader.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        let connected = self.0.iter().filter(|it| it.jetstream().is_some());
+        let limits = connected.map(|it| payload_bytes_max(&it.client));
+        limits.min().unwrap_or(usize::MAX)
     }
 
     /// Fails if a connected server is too old, since any of them can become a leader.

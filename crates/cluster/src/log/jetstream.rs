@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use async_nats::Subject;
-use async_nats::jetstream::ErrorCode;
+use async_nats::jetstream::context::PublishErrorKind;
 use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::stream::{
-    self, Config, DirectGetErrorKind, DiscardPolicy, PurgeErrorKind, RawMessageErrorKind,
+    self, Config, DirectGetErrorKind, DiscardPolicy, RawMessageErrorKind,
 };
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -15,13 +15,13 @@ use super::leader::Leader;
 use super::reader::copy_to_spills;
 use super::spills::Spills;
 use super::stream::Stream;
+use super::trimmer::Trimmer;
 use crate::error::{Error, Result};
 use crate::holds::Hold;
-use crate::jetstream::nats::{
-    Nats, REPLICAS, check_stream, current_bounds, is_missing, retry_during_election,
-};
+use crate::jetstream::nats::{Nats, REPLICAS, check_stream, current_bounds, is_missing};
 use crate::jetstream::servers::Servers;
 use crate::options::is_disabled;
+use crate::retries::Retries;
 use crate::task::boxed;
 
 #[derive(Clone, Debug)]
@@ -30,12 +30,13 @@ pub(crate) struct JetStream {
     /// Has the longer timeout.
     reader: stream::Stream<()>,
     leader: Leader,
-    spills: Spills,
-    /// The number of JetStream's refusals when the log was last seen without spills.
-    unspilled_at: watch::Sender<Option<u64>>,
+    servers: Servers,
+    trimmer: Trimmer,
+    /// The sequence of the last trim.
+    trims: watch::Sender<u64>,
+    shard: u32,
     name: String,
     subject: Subject,
-    message_bytes_max: usize,
     read_ahead: usize,
     is_fenced: bool,
 }
@@ -90,15 +91,22 @@ impl JetStream {
         let stream = nats.jetstream.get_stream_no_info(&name).await;
         let stream = stream.map_err(|it| failed(it.to_string()))?;
         let reader = nats.setup.get_stream_no_info(&name).await;
+        let reader = reader.map_err(|it| failed(it.to_string()))?;
         Ok(JetStream {
-            reader: reader.map_err(|it| failed(it.to_string()))?,
+            trimmer: Trimmer {
+                nats: nats.clone(),
+                stream: reader.clone(),
+                name: name.clone(),
+                spills,
+            },
+            reader,
             leader: Leader::new(servers.clone(), stream),
-            spills,
-            unspilled_at: watch::Sender::new(None),
+            servers: servers.clone(),
+            trims: watch::Sender::new(0),
+            shard,
             nats: nats.clone(),
             name,
             subject: subject.into(),
-            message_bytes_max: nats.payload_bytes_max(),
             read_ahead,
             is_fenced: !is_disabled("fence"),
         })
@@ -107,33 +115,9 @@ impl JetStream {
     /// Moves the log to the object store. This does not disturb its owner.
     pub(crate) async fn spill(&self) -> Result<()> {
         match copy_to_spills(self).await? {
-            Some(sequence) => self.purge(sequence).await,
+            Some(sequence) => self.trimmer.purge(sequence).await,
             None => Ok(()),
         }
-    }
-
-    /// Removes the messages before `sequence`.
-    async fn purge(&self, sequence: u64) -> Result<()> {
-        let purged = self.reader.purge().sequence(sequence).await;
-        purged.map(drop).map_err(|error| match error.kind() {
-            // A setting of the stream refuses it, so asking again is of no use.
-            PurgeErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_PURGE_FAILED => {
-                Error::Options(self.failed("purge", it).to_string())
-            }
-            _ => self.failed("purge", error),
-        })
-    }
-
-    async fn trim_with_spills(&self, sequence: u64) -> Result<()> {
-        let holds = &self.nats.holds;
-        holds.wait(Hold::Trims).await;
-        retry_during_election(|| self.purge(sequence)).await?;
-        let refusals = Some(holds.refusals());
-        let is_due = !holds.is_full() && *self.unspilled_at.borrow() != refusals;
-        if is_due && self.spills.trim(sequence).await? {
-            self.unspilled_at.send_replace(refusals);
-        }
-        Ok(())
     }
 
     fn failed(&self, action: &str, cause: impl std::fmt::Display) -> Error {
@@ -159,7 +143,14 @@ impl Stream for JetStream {
         let sent = jetstream.send_publish(self.subject.clone(), publish);
         let ack = async { sent.await?.await }.await;
         let ack = ack.inspect_err(|_| self.leader.forget());
-        let ack = ack.map_err(|it| self.failed("append to", self.nats.on_write_failure(&it)))?;
+        let ack = ack.map_err(|error| match error.kind() {
+            // A piece cannot be cut again, because an earlier attempt with it may still arrive.
+            PublishErrorKind::MaxPayloadExceeded => {
+                let cause = format!("a server's max_payload was lowered ({error})");
+                Error::Options(self.failed("append to", cause).to_string())
+            }
+            _ => self.failed("append to", self.nats.on_write_failure(&error)),
+        })?;
         match ack.sequence == sequence || !self.is_fenced {
             true => Ok(()),
             false => Err(self.failed("append to", "it ignored the expected sequence")),
@@ -191,17 +182,15 @@ impl Stream for JetStream {
     }
 
     fn trim(&self, sequence: u64) {
-        let stream = self.clone();
-        tokio::spawn(boxed(async move {
-            // The next trim covers this one, but a setting or a permission can refuse them all.
-            if let Err(error) = stream.trim_with_spills(sequence).await {
-                pelton_shard::log!(WARN, "trim_failed", "{error}");
-            }
-        }));
+        self.trims.send_replace(sequence);
+        // Only now, because a stream that is opened for a spill or a backup is never trimmed.
+        if self.trims.is_closed() {
+            tokio::spawn(boxed(self.trimmer.clone().run(self.trims.subscribe())));
+        }
     }
 
     fn spills(&self) -> &Spills {
-        &self.spills
+        &self.trimmer.spills
     }
 
     fn read_ahead(&self) -> usize {
@@ -209,6 +198,15 @@ impl Stream for JetStream {
     }
 
     fn message_bytes_max(&self) -> usize {
-        self.message_bytes_max
+        let direct = self.servers.payload_bytes_max();
+        direct.min(self.nats.payload_bytes_max())
+    }
+
+    fn shard(&self) -> u32 {
+        self.shard
+    }
+
+    fn retries(&self) -> &Retries {
+        &self.nats.retries
     }
 }

@@ -15,6 +15,7 @@ use super::reader::Reader;
 use super::stream::Stream;
 use crate::error::{Error, Result};
 use crate::jetstream::nats::RETRY_DELAY;
+use crate::retries::{Request, Retry};
 
 /// The newest format of messages. A release refuses a log with a newer one.
 pub(crate) const FORMAT: u8 = LZ4;
@@ -135,10 +136,11 @@ impl<S: Stream> Journal<S> {
         for (index, piece) in pieces.enumerate() {
             let message =
                 Header::encode(format, self.epoch, [index == 0, index + 1 == count], piece);
+            let mut retry = self.stream.retries().begin();
             loop {
                 tokio::select! {
                     biased;
-                    stored = self.store(&message) => break stored?,
+                    stored = self.store(&message, &mut retry) => break stored?,
                     () = self.stream.elected() => {}
                 }
             }
@@ -148,11 +150,15 @@ impl<S: Stream> Journal<S> {
     }
 
     /// Appends the next message. It can be interrupted and called again.
-    async fn store(&self, message: &Bytes) -> Result<()> {
+    async fn store(&self, message: &Bytes, retry: &mut Retry) -> Result<()> {
         while let Err(error) = self.stream.append(self.next, message.clone()).await {
             if self.has_arrived(message).await? {
                 break;
             }
+            if let Error::Options(_) = error {
+                return Err(error);
+            }
+            retry.on_failure(Request::Append(self.stream.shard()), &error);
             pelton_shard::log!(WARN, "append_delayed", "{error}; trying again");
             time::sleep(RETRY_DELAY).await;
         }

@@ -12,6 +12,7 @@ mod spills;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod trimmer;
 
 use tokio::sync::watch;
 

@@ -14,6 +14,7 @@ use super::spills::Spills;
 use super::stream::Stream;
 use crate::error::{Error, Result};
 use crate::objects::Objects;
+use crate::retries::Retries;
 
 #[derive(Debug)]
 pub(crate) struct State {
@@ -31,7 +32,7 @@ pub(crate) struct State {
 
 /// Clones share the messages.
 #[derive(Clone, Debug)]
-pub(crate) struct SimulatedStream(Arc<watch::Sender<State>>, Spills);
+pub(crate) struct SimulatedStream(Arc<watch::Sender<State>>, Spills, Retries);
 
 impl SimulatedStream {
     pub(crate) fn new(seed: u64) -> SimulatedStream {
@@ -45,7 +46,11 @@ impl SimulatedStream {
             rng: fastrand::Rng::with_seed(seed),
         };
         let spills = Spills::new(Objects::in_memory());
-        SimulatedStream(Arc::new(watch::Sender::new(state)), spills)
+        SimulatedStream(
+            Arc::new(watch::Sender::new(state)),
+            spills,
+            Retries::default(),
+        )
     }
 
     pub(crate) async fn spill(&self) -> Result<()> {
@@ -123,6 +128,9 @@ impl Stream for SimulatedStream {
 
     async fn append(&self, sequence: u64, message: Bytes) -> Result<()> {
         let append = move |state: &mut State| {
+            if message.len() > state.message_bytes_max {
+                return Err(Error::Options("too large".into()));
+            }
             if state.is_fenced && state.next != sequence {
                 return Err(Error::Nats("wrong last sequence".into()));
             }
@@ -162,5 +170,13 @@ impl Stream for SimulatedStream {
 
     fn message_bytes_max(&self) -> usize {
         self.with(|state| state.message_bytes_max)
+    }
+
+    fn shard(&self) -> u32 {
+        0
+    }
+
+    fn retries(&self) -> &Retries {
+        &self.2
     }
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::spills::Spills;
 use crate::error::Result;
+use crate::retries::Retries;
 
 /// A replicated sequence of messages, numbered from 1.
 pub(crate) trait Stream: Send + Sync {
@@ -13,7 +14,7 @@ pub(crate) trait Stream: Send + Sync {
     fn bounds(&self) -> impl Future<Output = Result<Range<u64>>> + Send;
 
     /// Appends a message if it gets `sequence`. After an error it may have been appended, or may be
-    /// appended later.
+    /// appended later. [`Error::Options`](crate::Error::Options) means that repeating it is of no use.
     fn append(&self, sequence: u64, message: Bytes) -> impl Future<Output = Result<()>> + Send;
 
     /// Returns a message, unless it has been trimmed or is not known to exist yet.
@@ -22,7 +23,7 @@ pub(crate) trait Stream: Send + Sync {
     /// Waits for a new leader, after which the requests in flight may get no answer.
     fn elected(&self) -> impl Future<Output = ()> + Send;
 
-    /// Starts to remove the messages before `sequence`. This may fail silently.
+    /// Starts to remove the messages before `sequence`. This may never complete.
     fn trim(&self, sequence: u64);
 
     /// Returns the messages that have moved to the object store.
@@ -31,5 +32,11 @@ pub(crate) trait Stream: Send + Sync {
     /// Returns the most messages that a reader may ask for at once.
     fn read_ahead(&self) -> usize;
 
+    /// Returns the size of the largest message now. An operator can change it at any time.
     fn message_bytes_max(&self) -> usize;
+
+    /// Returns the number of its logical shard.
+    fn shard(&self) -> u32;
+
+    fn retries(&self) -> &Retries;
 }

@@ -12,6 +12,7 @@ use super::simulated::SimulatedStream;
 use super::{Log, Part, Record, Spills, Stream as _, export};
 use crate::error::{Error, Result};
 use crate::objects::Objects;
+use crate::retries::{PATIENCE, Request};
 
 #[path = "../../../../tests/volume.rs"]
 mod volume;
@@ -298,6 +299,45 @@ async fn a_stored_spill_is_read_unless_it_is_damaged() {
     assert_eq!(spills.read(&(7..9)).await.unwrap(), ["one", "two"]);
     objects.put("7.9", stored[1..].into()).await.unwrap();
     assert!(matches!(spills.read(&(7..9)).await, Err(Error::Damaged(_))));
+}
+
+#[test]
+fn an_append_is_failing_only_while_it_is_repeated() {
+    run(async {
+        let stream = SimulatedStream::new(0);
+        let failing = || stream.retries().find(PATIENCE, |_| true);
+        let mut owner = Owner::open(&stream, 1).await.unwrap();
+        stream.with(|state| state.fault_rate = 1.0);
+        let outage = async {
+            time::sleep(2 * PATIENCE).await;
+            assert_eq!(failing().map(|it| it.request), Some(Request::Append(0)));
+            stream.with(|state| state.fault_rate = 0.0);
+        };
+        tokio::join!(owner.append(10), outage).0.unwrap();
+        assert!(failing().is_none());
+    });
+}
+
+#[test]
+fn a_limit_that_falls_during_an_append_fails_the_log_and_its_next_owner_obeys_it() {
+    run(async {
+        let stream = SimulatedStream::new(0);
+        let mut owner = Owner::open(&stream, 1).await.unwrap();
+        stream.with(|state| state.fault_rate = 1.0);
+        let reload = async {
+            time::sleep(Duration::from_secs(1)).await;
+            stream.with(|state| (state.fault_rate, state.message_bytes_max) = (0.0, 128));
+        };
+        let append = time::timeout(PATIENCE, owner.append(1_000));
+        let (appended, ()) = tokio::join!(append, reload);
+        assert!(
+            matches!(appended, Ok(Err(Error::Options(_)))),
+            "{appended:?}"
+        );
+        let mut next = Owner::open(&stream, 2).await.unwrap();
+        next.append(1_000).await.unwrap();
+        assert_eq!(Owner::open(&stream, 3).await.unwrap().entries, [2]);
+    });
 }
 
 /// The messages that format 1 has for the records below.

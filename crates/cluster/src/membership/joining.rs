@@ -1,5 +1,7 @@
 //! Creates a cluster, and checks that a node fits it.
 
+use std::time::Duration;
+
 use tokio::sync::watch;
 use tokio::time;
 
@@ -12,7 +14,11 @@ use crate::objects::Objects;
 use crate::options::{Options, SHARDS_DEFAULT};
 
 /// The object that shows that a store is the one that the cluster was created with.
-pub(crate) const MARKER: &str = "cluster";
+const MARKER: &str = "cluster";
+
+/// Some stores allow one write a second to a key, and a new cluster's marker gets several.
+const MARKER_DELAY: Duration = Duration::from_secs(1);
+const MARKER_RETRIES: u32 = 3;
 
 pub(crate) struct Joining<'a> {
     pub(crate) options: &'a Options,
@@ -52,10 +58,26 @@ impl Joining<'_> {
             )));
         };
         self.check_authentication().await?;
-        if self.role == Role::Node && marker != self.started_marker() {
-            objects.put(MARKER, self.started_marker().into()).await?;
+        if self.role == Role::Node {
+            // No object has this name, but keys that cannot delete are refused all the same.
+            objects.delete(self.id).await?;
+            if marker != self.started_marker() {
+                self.mark_started(&objects).await?;
+            }
         }
         Ok((settings.shards, objects))
+    }
+
+    async fn mark_started(&self, objects: &Objects) -> Result<()> {
+        let (marker, mut retries) = (self.started_marker(), 0..MARKER_RETRIES);
+        while let Err(error) = objects.put(MARKER, marker.clone().into()).await {
+            retries.next().ok_or(error)?;
+            time::sleep(MARKER_DELAY).await;
+            if objects.get(MARKER).await?.is_some_and(|it| it == marker) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The marker holds only the name until a node has joined, so that a failed creation or import can
@@ -107,7 +129,8 @@ impl Joining<'_> {
         let stored = self
             .settings()
             .ok_or_else(|| Error::nats("read the cluster's settings", "they are not valid"))?;
-        if stored.id != new.id {
+        if stored.id != new.id && objects.delete(MARKER).await.is_err() {
+            time::sleep(MARKER_DELAY).await;
             objects.delete(MARKER).await?;
         }
         Ok(stored)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,27 +22,20 @@ use crate::jetstream::servers::Servers;
 use crate::log::{JetStream, Spills};
 use crate::objects::Objects;
 use crate::options::Options;
+use crate::retries::Request;
 use crate::task::boxed;
 use crate::threads::{DataThreads, run_on};
 use crate::volume::ReplicatedVolume;
 
-/// The result of this node's last probe of the object store.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Access {
-    Untested,
-    Works,
-    Fails(Error),
-    /// It works for another node.
-    FailsAlone(Error),
-}
-
-impl Access {
-    pub(crate) fn error(&self) -> Option<String> {
-        match self {
-            Access::Fails(error) | Access::FailsAlone(error) => Some(error.to_string()),
-            Access::Untested | Access::Works => None,
-        }
-    }
+/// The result of this node's last probe of the object store. The default is that of a node that needs none.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Access {
+    /// The size of the probe's upload, if the probe has succeeded.
+    pub(crate) probed_bytes: Option<usize>,
+    /// Otherwise the size of the largest real upload that has failed since one last succeeded, or 0.
+    pub(crate) refused_bytes: Option<usize>,
+    /// Why the probe has failed, if the same one works for another node.
+    pub(crate) fails_alone: Option<Error>,
 }
 
 #[derive(Debug)]
@@ -69,6 +62,8 @@ pub(crate) struct Session {
     pub(crate) sizes: watch::Sender<BTreeMap<u32, ShardSize>>,
     /// The last failure that may lie with this node, unless it has started a shard since.
     pub(crate) failure: watch::Sender<Option<(Instant, String)>>,
+    /// How often a shard has failed here.
+    pub(crate) shard_failures: AtomicU64,
     /// Whether a shard has stopped during the drain without storing all that it had accepted.
     pub(crate) has_unclean_stop: AtomicBool,
 }
@@ -127,6 +122,7 @@ impl Session {
             view: &view,
         };
         let (shards, objects) = joining.join(&store, check).await?;
+        let objects = objects.with_retries(nats.retries.clone());
         let servers = run_on(
             &data.commits,
             async move { Servers::connect(&connector).await },
@@ -149,7 +145,8 @@ impl Session {
             shards,
             data,
             failure: watch::Sender::default(),
-            access: watch::Sender::new(Access::Untested),
+            access: watch::Sender::default(),
+            shard_failures: AtomicU64::new(0),
             has_unclean_stop: AtomicBool::new(false),
             nats,
             servers,
@@ -224,6 +221,7 @@ impl Session {
         shard: u32,
         edit: impl Fn(&mut Ownership) -> bool,
     ) -> Option<Ownership> {
+        let mut retry = self.nats.retries.begin();
         loop {
             let (mut ownership, revision) = self.view.borrow().ownership(shard);
             if !edit(&mut ownership) {
@@ -235,8 +233,9 @@ impl Session {
                 .await
             {
                 Ok(Some(_)) => return Some(ownership),
-                Ok(None) => {}
+                Ok(None) => retry.on_success(),
                 Err(error) => {
+                    retry.on_failure(Request::Bucket, &error);
                     log!(WARN, "lease_not_renewed", "{error}; trying again");
                     time::sleep(RETRY_DELAY).await;
                 }

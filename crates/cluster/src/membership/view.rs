@@ -125,11 +125,17 @@ pub(crate) struct Heartbeat {
     /// The node's [`FORMAT`], or 0 if that is below 3.
     #[serde(default)]
     pub(crate) format: u8,
-    /// A recent failure of a shard that may lie with this node, such as a full disk.
+    /// The error of a request that keeps failing, or a recent failure of a shard that may lie with this
+    /// node, such as a full disk.
     pub(crate) failure: Option<String>,
     /// Whether a probe of the object store has just succeeded.
     #[serde(default)]
     pub(crate) reaches_store: bool,
+    /// The size of that probe's upload.
+    #[serde(default)]
+    pub(crate) probed_bytes: usize,
+    /// Set if that probe has failed, to the size of the upload that the other nodes should try.
+    pub(crate) refused_bytes: Option<usize>,
     /// The node's age when it sent this.
     pub(crate) sent: Duration,
     pub(crate) shards: BTreeMap<u32, Activity>,
@@ -407,9 +413,19 @@ impl View {
         self.candidates().any(|id| self.is_failing(id))
     }
 
-    /// Returns whether another node can take shards and has shown that it can use the object store.
-    pub(crate) fn has_peer_with_store(&self) -> bool {
-        let works = |id: &NodeId| !self.is_failing(id) && self.members[id].heartbeat.reaches_store;
+    /// Returns the largest [`Heartbeat::refused_bytes`].
+    pub(crate) fn refused_bytes(&self) -> Option<usize> {
+        let heartbeats = self.candidates().map(|id| &self.members[id].heartbeat);
+        heartbeats.filter_map(|it| it.refused_bytes).max()
+    }
+
+    /// Returns whether another node can take shards and has shown that it can use the object store, with
+    /// an upload of `bytes`.
+    pub(crate) fn has_peer_with_store(&self, bytes: usize) -> bool {
+        let works = |id: &NodeId| {
+            let it = &self.members[id].heartbeat;
+            it.failure.is_none() && it.reaches_store && it.probed_bytes >= bytes
+        };
         // A shard that no peer has room for would only come back.
         let has_room = |id: &NodeId| {
             self.shards_of(&self.id) == 0 || self.shards_of(id) < self.capacity(id) as usize
@@ -590,7 +606,8 @@ mod tests {
                 ownership.owner = Some(id.to_owned());
                 view.set_ownership(shard, ownership);
             }
-            assert_eq!(view.has_peer_with_store(), expected, "{owners:?}");
+            assert_eq!(view.has_peer_with_store(0), expected, "{owners:?}");
+            assert!(!view.has_peer_with_store(1), "its probe was smaller");
         }
     }
 

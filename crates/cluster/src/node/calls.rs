@@ -114,9 +114,9 @@ pub(crate) async fn answer_all(
     }
 }
 
-/// Deletes the payloads of calls that have failed.
+/// Deletes the payloads of calls that have failed, and what probes have left behind.
 pub(crate) async fn sweep(objects: &Objects) -> Result<()> {
-    let (objects, expired) = (spilled(objects), id_prefix(SWEEP_INTERVAL));
+    let (objects, expired) = (scratch(objects), id_prefix(SWEEP_INTERVAL));
     for name in objects
         .names()
         .await?
@@ -128,7 +128,8 @@ pub(crate) async fn sweep(objects: &Objects) -> Result<()> {
     Ok(())
 }
 
-fn spilled(objects: &Objects) -> Objects {
+/// Returns the folder of the objects that nobody needs for long. Their names begin with a time.
+pub(super) fn scratch(objects: &Objects) -> Objects {
     objects.folder("calls")
 }
 
@@ -136,7 +137,7 @@ async fn pack(session: &Session, mut payload: Vec<u8>) -> Result<Bytes> {
     let mut kind = INLINE;
     if payload.len() >= session.nats.payload_bytes_max() {
         let name = unique_id();
-        spilled(&session.objects).put(&name, payload.into()).await?;
+        scratch(&session.objects).put(&name, payload.into()).await?;
         (payload, kind) = (name.into_bytes(), OBJECT);
     }
     payload.push(kind);
@@ -148,7 +149,7 @@ async fn unpack(session: &Session, message: &[u8]) -> Result<Vec<u8>> {
     match message.split_last().ok_or_else(invalid)? {
         (&INLINE, payload) => Ok(payload.to_vec()),
         (_, name) => {
-            let (objects, name) = (spilled(&session.objects), String::from_utf8_lossy(name));
+            let (objects, name) = (scratch(&session.objects), String::from_utf8_lossy(name));
             let payload = objects.get(&name).await?.ok_or_else(invalid)?;
             // If this fails, a sweep does it.
             let _ = objects.delete(&name).await;
@@ -164,7 +165,7 @@ mod tests {
     #[tokio::test]
     async fn a_sweep_deletes_only_expired_payloads() {
         let objects = Objects::in_memory();
-        let (payloads, packs) = (spilled(&objects), objects.folder("shard-0"));
+        let (payloads, packs) = (scratch(&objects), objects.folder("shard-0"));
         let (expired, recent) = (id_prefix(2 * SWEEP_INTERVAL), unique_id());
         for (folder, name) in [
             (&payloads, &expired),

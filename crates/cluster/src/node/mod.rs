@@ -28,12 +28,13 @@ use self::space::{keep_space, measure};
 use crate::error::{Error, Result};
 use crate::jetstream::nats::RETRY_DELAY;
 use crate::membership::role::Role;
-use crate::membership::session::{Access, Session};
+use crate::membership::session::Session;
 use crate::membership::view::{
     Activity, FORMAT, HEARTBEAT_INTERVAL, Heartbeat, Ownership, Phase, SETTINGS_KEY, to_json,
 };
 use crate::options::Options;
 use crate::placement::{Balancer, Change};
+use crate::retries::{Failure, PATIENCE, Request};
 use crate::task::boxed;
 use crate::threads::Threads;
 
@@ -158,12 +159,20 @@ async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints, keys: Opti
             .borrow()
             .clone()
             .filter(|(at, _)| at.elapsed() < FAILING_FOR);
-        let access = session.access.borrow().clone();
+        let (access, retries) = (session.access.borrow().clone(), &session.nats.retries);
+        if !session.view.borrow().has_ownership_lease() || session.nats.holds.is_full() {
+            retries.excuse_nats();
+        }
+        let error = retries
+            .find(PATIENCE, |_| true)
+            .map(|it| it.error.to_string());
         let heartbeat = Heartbeat {
             authenticates: session.options.authenticates,
             format: FORMAT,
-            failure: access.error().or(failure.map(|(_, error)| error)),
-            reaches_store: access == Access::Works,
+            failure: error.or(failure.map(|(_, error)| error)),
+            reaches_store: access.probed_bytes.is_some(),
+            probed_bytes: access.probed_bytes.unwrap_or(0),
+            refused_bytes: access.refused_bytes,
             name: session.options.node.clone(),
             endpoints: endpoints.clone(),
             keys: keys.clone(),
@@ -226,6 +235,7 @@ async fn coordinate(session: Arc<Session>) {
         time::interval(ROUND),
     );
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let [mut retry, mut raising] = [(); 2].map(|()| session.nats.retries.begin());
     loop {
         let is_round =
             tokio::select! { _ = rounds.tick() => true, Ok(()) = view.changed() => false };
@@ -233,6 +243,8 @@ async fn coordinate(session: Arc<Session>) {
             let view = &*view.borrow_and_update();
             balancer.observe(view);
             if !view.is_coordinator() {
+                retry.on_success();
+                raising.on_success();
                 continue;
             }
             let changes = balancer.changes(view, session.shards, is_round);
@@ -249,11 +261,13 @@ async fn coordinate(session: Arc<Session>) {
                 )
                 .await
         };
-        if join_all(changes.into_iter().map(write))
-            .await
-            .iter()
-            .any(Result::is_err)
-        {
+        let written = join_all(changes.into_iter().map(write)).await;
+        let written = written.into_iter().try_for_each(|it| it.map(drop));
+        // Only a round repeats all changes.
+        if is_round || written.is_err() {
+            retry.record(Request::Bucket, &written);
+        }
+        if written.is_err() {
             time::sleep(RETRY_DELAY).await;
         }
         for id in forgotten {
@@ -263,7 +277,10 @@ async fn coordinate(session: Arc<Session>) {
         if let Some((settings, revision)) = raised {
             // After a failure, the next round tries again.
             let record = to_json(&settings);
-            let _ = session.leases.update(SETTINGS_KEY, record, revision).await;
+            let raised = session.leases.update(SETTINGS_KEY, record, revision).await;
+            raising.record(Request::Bucket, &raised);
+        } else if is_round {
+            raising.on_success();
         }
     }
 }
@@ -337,14 +354,22 @@ impl Cluster for Client {
         let shards = (0..self.shards())
             .map(|shard| self.status_of(shard, &local))
             .collect();
-        let access = self.session.access.borrow().clone();
+        let retries = &self.session.nats.retries;
+        let store = retries.find(PATIENCE, Failure::is_of_store);
+        let nats = retries.find(PATIENCE, |it| !it.is_of_store());
+        let failing = store.iter().chain(&nats);
+        let failing_requests =
+            Vec::from_iter(failing.map(|it| it.request.description().to_owned()));
         let view = self.session.view.borrow();
         Status {
             name: self.session.options.name.clone(),
             node: self.session.options.node.clone(),
             has_lease: view.has_ownership_lease(),
-            object_store_error: access.error(),
-            is_giving_way: matches!(access, Access::FailsAlone(_)),
+            object_store_error: store.map(|it| it.error.to_string()),
+            nats_error: nats.map(|it| it.error.to_string()),
+            failing_requests,
+            is_giving_way: self.session.access.borrow().fails_alone.is_some(),
+            shard_failures: self.session.shard_failures.load(Ordering::Relaxed),
             stores: self.session.stores(),
             nodes: view.nodes(),
             shards,

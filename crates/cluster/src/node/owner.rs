@@ -13,9 +13,10 @@ use tokio::time::{self, Instant};
 use super::calls;
 use crate::error::{Error, Result};
 use crate::jetstream::nats::retry_during_election;
-use crate::membership::session::{Access, Session};
+use crate::membership::session::Session;
 use crate::membership::view::{Activity, NO_ROOM, Ownership, Phase};
 use crate::options::is_disabled;
+use crate::retries::{Failure, Request};
 use crate::volume::ReplicatedVolume;
 
 /// The interval of load samples and of balancing rounds.
@@ -25,6 +26,9 @@ const HUNG_AFTER_ROUNDS: u32 = 15;
 
 /// The pause before a shard that has failed is given up, so that it does not race from node to node.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
+
+/// How long an append may fail while the node has its lease. This outlasts several elections.
+const APPEND_PATIENCE: Duration = Duration::from_secs(30);
 
 struct Tenure {
     session: Arc<Session>,
@@ -86,7 +90,11 @@ pub(crate) async fn own(
             "shard_lost",
             "logical shard {shard} has a newer owner"
         ),
-        Err(error) => log!(ERROR, "shard_failed", "logical shard {shard}: {error}"),
+        Err(error) => {
+            let failures = &tenure.session.shard_failures;
+            failures.fetch_add(1, Ordering::Relaxed);
+            log!(ERROR, "shard_failed", "logical shard {shard}: {error}");
+        }
     }
     if let Err(Error::Local(error)) = &result {
         tenure
@@ -185,22 +193,30 @@ impl Tenure {
     }
 
     /// Returns when the shard should be handed over. Fails when it has another owner, or needs one
-    /// that can use the object store.
+    /// whose requests succeed.
     async fn wait_for_end(&self, volume: Option<&ReplicatedVolume>) -> Result<()> {
         let mut phase = self.session.phase.subscribe();
-        let mut access = self.session.access.subscribe();
-        let fails_alone = async {
-            loop {
-                if let Access::FailsAlone(error) = &*access.borrow_and_update() {
-                    return Err(error.clone());
-                }
-                access.changed().await.map_err(|_| Error::Closed)?;
-            }
-        };
         tokio::select! {
-            result = fails_alone => result,
+            reason = self.wait_until_unable() => Err(reason),
             result = self.renew_until_handover(volume) => result,
             _ = async { phase.wait_for(|it| *it != Phase::Serving).await.is_ok() } => Ok(()),
+        }
+    }
+
+    /// Returns why this node cannot serve the shard although another may.
+    ///
+    /// A shard that cannot append is of no use where it is, so that needs no proof from another node. The
+    /// next owner also checks the stream, and names a setting that is at fault.
+    async fn wait_until_unable(&self) -> Error {
+        let is_own = |it: &Failure| it.request == Request::Append(self.shard);
+        loop {
+            if let Some(error) = self.session.access.borrow().fails_alone.clone() {
+                return error;
+            }
+            if let Some(failure) = self.session.nats.retries.find(APPEND_PATIENCE, is_own) {
+                return Error::Local(failure.error.to_string());
+            }
+            time::sleep(FAILURE_DELAY).await;
         }
     }
 

@@ -1,18 +1,23 @@
 //! Finds out whether the object store fails for this node alone.
 //!
 //! Only then does it help to give up shards. If it fails for all, an owner still accepts sends, whereas
-//! a takeover would wait.
+//! a takeover would wait. So while a node is failing, all nodes make each kind of request, and upload as
+//! much as that node could not.
+//!
+//! A node that has given up its shards makes no other requests. It is failing until its probe succeeds.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time;
 
-use crate::error::{Error, Result};
-use crate::membership::joining::MARKER;
+use super::calls::scratch;
+use crate::error::Error;
 use crate::membership::session::{Access, Session};
 use crate::objects::Objects;
+use crate::retries::{Failure, PATIENCE, Request};
 
+/// The time between two writes to a key. Google Cloud Storage and Cloudflare R2 refuse more of them.
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -22,34 +27,56 @@ const FAILURES_ALONE: u32 = 8;
 
 /// Makes no request while nothing fails, here or on another node.
 pub(crate) async fn watch_store(session: Arc<Session>) {
-    let (mut failures_seen, mut failures_alone) = (0, 0);
+    let (objects, retries) = (scratch(&session.objects), &session.nats.retries);
+    let (mut failures_seen, mut failures_alone, mut retry) = (0, 0, retries.begin());
     loop {
         time::sleep(INTERVAL).await;
-        let failures = session.objects.failures();
+        let (failures, wanted) = (objects.failures(), session.view.borrow().refused_bytes());
         let is_due = std::mem::replace(&mut failures_seen, failures) != failures
-            || session.access.borrow().error().is_some()
+            || retries.find(Duration::ZERO, Failure::is_of_store).is_some()
+            || wanted.is_some()
+            // A node of 0.7.0 asks for probes only in this way.
             || session.view.borrow().has_failing_node();
         if !is_due {
-            session.access.send_replace(Access::Untested);
+            session.access.send_replace(Access::default());
             continue;
         }
-        let result = time::timeout(TIMEOUT, probe(&session.objects)).await;
-        let result = result.unwrap_or_else(|_| Err(Error::Objects("timed out".to_owned())));
-        let is_alone = result.is_err() && session.view.borrow().has_peer_with_store();
-        failures_alone = if is_alone { failures_alone + 1 } else { 0 };
-        session.access.send_replace(match result {
-            Ok(()) => Access::Works,
-            Err(error) if failures_alone >= FAILURES_ALONE => Access::FailsAlone(error),
-            Err(error) => Access::Fails(error),
-        });
+        let refused_before = session.access.borrow().refused_bytes;
+        let own_bytes = retries.upload_bytes().max(refused_before.unwrap_or(0));
+        let (bytes, mut access) = (own_bytes.max(wanted.unwrap_or(0)), Access::default());
+        match probe(&objects, &session.id, bytes).await {
+            Ok(()) => {
+                retry.on_success();
+                (failures_alone, access.probed_bytes) = (0, Some(bytes));
+            }
+            Err((request, error)) => {
+                retry.on_failure(request, &error);
+                let is_alone = session.view.borrow().has_peer_with_store(bytes);
+                failures_alone = if is_alone { failures_alone + 1 } else { 0 };
+                // The shards would come back to a node that does not yet count as failing.
+                let gives_way = failures_alone >= FAILURES_ALONE
+                    && retries.find(PATIENCE, Failure::is_of_store).is_some();
+                (access.refused_bytes, access.fails_alone) =
+                    (Some(own_bytes), gives_way.then_some(error));
+            }
+        }
+        session.access.send_replace(access);
     }
 }
 
-/// Lists, reads and writes, and changes nothing.
-async fn probe(objects: &Objects) -> Result<()> {
-    objects.folders().await?;
-    match objects.get(MARKER).await? {
-        Some(marker) => objects.put(MARKER, marker).await,
-        None => Err(Error::Objects(format!("the object {MARKER:?} is missing"))),
-    }
+/// Lists, and writes, reads and deletes the object `name`, which no other node uses.
+async fn probe(objects: &Objects, name: &str, bytes: usize) -> Result<(), (Request, Error)> {
+    // The other requests have the time that real ones have, which a large upload may need.
+    let listed = time::timeout(TIMEOUT, objects.folders()).await;
+    let listed = listed.unwrap_or_else(|_| Err(Error::Objects("timed out".to_owned())));
+    listed.map_err(|it| (Request::List, it))?;
+    let put = objects.put(name, vec![0; bytes.max(1)].into()).await;
+    // The size may be that of another node. If it counted as this one's too, the nodes would keep it alive
+    // among them after the last real upload of that size.
+    put.map_err(|it| (Request::Upload(0), it))?;
+    let read = objects.get_range(name, 0..1).await;
+    read.map_err(|it| (Request::Download, it))?;
+    time::sleep(INTERVAL).await;
+    let deleted = objects.delete(name).await;
+    deleted.map_err(|it| (Request::Delete, it))
 }

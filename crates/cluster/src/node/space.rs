@@ -25,6 +25,7 @@ use crate::jetstream::nats::retry_during_election;
 use crate::jetstream::reserve::Reserve;
 use crate::log::JetStream;
 use crate::membership::session::Session;
+use crate::retries::Request;
 
 /// NATS servers take up to 1.5 s to tell each other what an account uses.
 const ACCOUNTING_DELAY: Duration = Duration::from_secs(2);
@@ -34,6 +35,8 @@ const SPILL_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// How often a missing reserve is replaced.
 const REFILL_INTERVAL: Duration = Duration::from_secs(60);
+
+const REFILL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -48,12 +51,17 @@ pub(crate) async fn keep_space(session: Arc<Session>) {
     // Releases before that format take a log with spills for a damaged one.
     let can_spill = || session.view.borrow().has_spread_format();
     warn(retry_during_election(|| reserve.enlarge(usual)).await);
+    let mut retry = session.nats.retries.begin();
     loop {
-        let refusals = holds.refusals();
+        let (refusals, mut interval) = (holds.refusals(), REFILL_INTERVAL);
         if can_spill() && !holds.is_full() {
-            warn(retry_during_election(|| reserve.fill(usual, refusals)).await);
+            let filled = retry_during_election(|| reserve.fill(usual, refusals)).await;
+            retry.record(Request::Reserve, &filled);
+            if !warn(filled) {
+                interval = REFILL_RETRY_DELAY;
+            }
         }
-        if time::timeout(REFILL_INTERVAL, holds.wait_until_full())
+        if time::timeout(interval, holds.wait_until_full())
             .await
             .is_err()
         {
@@ -75,9 +83,12 @@ pub(crate) async fn keep_space(session: Arc<Session>) {
 /// Returns once appends can proceed. `messages` is the size of the reserve.
 async fn free_space(session: &Session, reserve: &Reserve<'_>, mut messages: u32) {
     let holds = &session.nats.holds;
+    let mut retry = session.nats.retries.begin();
     while holds.is_full() {
         warn(retry_during_election(|| reserve.release()).await);
-        let is_spilled = warn(spill_all(session).await);
+        let spilled = spill_all(session).await;
+        retry.record(Request::Spill, &spilled);
+        let is_spilled = warn(spilled);
         time::sleep(if is_spilled {
             ACCOUNTING_DELAY
         } else {

@@ -12,11 +12,15 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
+use pelton_shard::log;
 use pelton_shard::text::{argument_without_secrets, without_secrets};
 
 use self::aws_variables::Variables;
 use crate::error::{Error, Result};
 use crate::holds::{Hold, Holds};
+use crate::retries::{Request, Retries};
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The objects below one prefix. Cheap to clone.
 #[derive(Clone)]
@@ -26,6 +30,7 @@ pub(crate) struct Objects {
     requests: Arc<AtomicU64>,
     failures: Arc<AtomicU64>,
     holds: Holds,
+    retries: Retries,
 }
 
 /// Omits the store, which holds credentials.
@@ -81,6 +86,7 @@ impl Objects {
             requests: Arc::default(),
             failures: Arc::default(),
             holds: Holds::default(),
+            retries: Retries::default(),
         }
     }
 
@@ -94,6 +100,36 @@ impl Objects {
     /// Makes deletes wait for `holds`.
     pub(crate) fn with_holds(self, holds: Holds) -> Objects {
         Objects { holds, ..self }
+    }
+
+    /// Makes [`Objects::persist`] report to `retries`.
+    pub(crate) fn with_retries(self, retries: Retries) -> Objects {
+        Objects { retries, ..self }
+    }
+
+    /// Repeats a request for as long as it fails. An error would stop the engine's collector, and with it
+    /// the backpressure that bounds the log.
+    pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
+        &self,
+        request: Request,
+        attempt: impl Fn() -> F,
+    ) -> T {
+        let mut retry = self.retries.begin();
+        loop {
+            let error = match attempt().await {
+                Ok(value) => return value,
+                Err(error) => error,
+            };
+            log!(WARN, "object_store_delayed", "{error}; trying again");
+            retry.on_failure(request, &error);
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Like [`Objects::put`], for as long as it takes.
+    pub(crate) async fn upload(&self, name: &str, bytes: Bytes) {
+        let put = || self.put(name, bytes.clone());
+        self.persist(Request::Upload(bytes.len()), put).await;
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
@@ -122,7 +158,7 @@ impl Objects {
         self.holds.wait(Hold::Deletes).await;
         match self.request().delete(&self.path(name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.denied(error, "s3:DeleteObject")),
         }
     }
 
@@ -135,12 +171,7 @@ impl Objects {
     /// Returns the folders directly below this one.
     pub(crate) async fn folders(&self) -> Result<Vec<String>> {
         let listed = self.request().list_with_delimiter(Some(&self.prefix)).await;
-        let listed = listed.map_err(|error| match self.failed(error) {
-            Error::Objects(text) if text.contains("AccessDenied") => Error::Objects(format!(
-                "{text}; the keys need the permission s3:ListBucket"
-            )),
-            other => other,
-        })?;
+        let listed = listed.map_err(|error| self.denied(error, "s3:ListBucket"))?;
         let names = listed.common_prefixes.iter().filter_map(Path::filename);
         Ok(names.map(str::to_owned).collect())
     }
@@ -163,6 +194,16 @@ impl Objects {
     fn failed(&self, error: object_store::Error) -> Error {
         self.failures.fetch_add(1, Ordering::Relaxed);
         failed(error)
+    }
+
+    /// Like [`Objects::failed`], and names `permission` if the keys lack one.
+    fn denied(&self, error: object_store::Error, permission: &str) -> Error {
+        match self.failed(error) {
+            Error::Objects(text) if text.contains("AccessDenied") => {
+                Error::Objects(format!("{text}; the keys need the permission {permission}"))
+            }
+            other => other,
+        }
     }
 
     fn path(&self, name: &str) -> Path {
@@ -195,7 +236,9 @@ fn failed(error: object_store::Error) -> Error {
     if let Some(end) = ends.find_map(|tag| Some(text.find(tag)? + tag.len())) {
         text.truncate(end);
     }
-    Error::Objects(without_secrets(&text))
+    // A proxy answers with a page of several lines.
+    let line = Vec::from_iter(text.split_whitespace()).join(" ");
+    Error::Objects(without_secrets(&line))
 }
 
 #[cfg(test)]

@@ -321,10 +321,9 @@ impl Volume for ReplicatedVolume {
                 ..
             } if !segment.is_pack() => {
                 let read = move || {
-                    finish(
-                        this.0.cache.read(segment.0, offset, buffer.as_mut_slice()),
-                        Some(buffer),
-                    )
+                    let read = this.0.cache.read(segment.0, offset, buffer.as_mut_slice());
+                    // The engine would repeat the read without end, but the next owner has a new cache.
+                    finish(read.inspect_err(|it| this.close(it.clone())), Some(buffer));
                 };
                 return drop(runtime.spawn_blocking(read));
             }

@@ -4,18 +4,14 @@
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeBounds};
-use std::time::Duration;
 
 use bytes::Bytes;
-use pelton_shard::log;
 use tokio::sync::watch;
-use tokio::time;
 
 use crate::error::{Error, Result};
 use crate::log::{Manifest, Part};
 use crate::objects::Objects;
-
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+use crate::retries::Request;
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -65,17 +61,18 @@ impl Packs {
     }
 
     pub(super) async fn upload(&self, part: Part, bytes: Bytes) {
-        let object = part.object();
-        persist(|| self.objects.put(&object, bytes.clone())).await;
+        self.objects.upload(&part.object(), bytes).await;
     }
 
     pub(super) async fn delete(&self, object: &str) {
-        persist(|| self.objects.delete(object)).await;
+        let delete = || self.objects.delete(object);
+        self.objects.persist(Request::Delete, delete).await;
     }
 
     /// Returns the names of all of the shard's objects.
     pub(super) async fn list(&self) -> Vec<String> {
-        persist(|| self.objects.names()).await
+        let list = || self.objects.names();
+        self.objects.persist(Request::List, list).await
     }
 
     /// Deletes those of `names` that owners before `epoch` uploaded and did not record, or removed and
@@ -99,23 +96,12 @@ impl Packs {
 
 async fn download(objects: &Objects, part: Part, range: Range<u64>) -> Result<Bytes> {
     let object = part.object();
-    let bytes = persist(|| objects.get_range(&object, range.clone())).await;
+    let get = || objects.get_range(&object, range.clone());
+    let bytes = objects.persist(Request::Download, get).await;
     let whole = bytes.filter(|it| it.len() as u64 == range.end - range.start);
     whole.ok_or_else(|| {
         Error::Objects(format!(
             "{object} is missing or shorter than when it was uploaded"
         ))
     })
-}
-
-/// Waits for as long as the store is away. An error would stop the engine's collector, and with it the
-/// backpressure that bounds the log.
-pub(super) async fn persist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> T {
-    loop {
-        match attempt().await {
-            Ok(value) => return value,
-            Err(error) => log!(WARN, "object_store_delayed", "{error}; trying again"),
-        }
-        time::sleep(RETRY_DELAY).await;
-    }
 }

@@ -129,7 +129,7 @@ pub(crate) struct Cluster {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Shows the nodes and the owner of each logical shard; exits with 1 if a shard is not served
+    /// Shows the nodes and the owner of each logical shard; exits with 1 if a shard is not served or a node is failing
     Status {
         #[command(flatten)]
         admin: AdminArgs,

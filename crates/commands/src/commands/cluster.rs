@@ -37,8 +37,10 @@ fn status(admin: &AdminArgs, json: bool) -> Result<(), CliError> {
         true => json_line(text),
         false => format!("{}\n{}", node_table(&status), shard_table(&status.shards)),
     })?;
+    let mut is_fine = status.has_lease && status.shards.iter().all(|it| it.is_serving);
     for node in status.nodes.iter().filter(|it| it.is_live) {
         if let Some(error) = &node.error {
+            is_fine = false;
             warn(&format!("node {} is failing: {error}", node.name));
         }
     }
@@ -48,7 +50,7 @@ fn status(admin: &AdminArgs, json: bool) -> Result<(), CliError> {
     } else if !status.has_lease {
         warn("this node cannot renew its lease in NATS, so its view is old");
     }
-    match !is_full && status.has_lease && status.shards.iter().all(|it| it.is_serving) {
+    match is_fine && !is_full {
         true => Ok(()),
         false => Err(CliError::Reported),
     }

@@ -18,10 +18,11 @@ use pelton_shard::log;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use super::packs::{Packs, persist};
+use super::packs::Packs;
 use crate::error::Result;
 use crate::log::Part;
 use crate::objects::Objects;
+use crate::retries::Request;
 use crate::sealed::{decode, encode};
 
 /// The pack numbers in a group. An engine's own packs have odd numbers, so a group has up to 256.
@@ -71,7 +72,10 @@ impl Directories {
         let (mut loaded, mut bundled, mut missing) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
         let get = |group| {
             let (objects, name) = (objects.clone(), bundle_name(group));
-            async move { (group, persist(|| objects.get(&name)).await) }
+            async move {
+                let get = || objects.get(&name);
+                (group, objects.persist(Request::Download, get).await)
+            }
         };
         let mut bundles = stream::iter(groups(&packs))
             .map(get)
@@ -203,7 +207,7 @@ impl Directories {
             }
         }
         let (name, bundle) = (bundle_name(group), encode(&directories));
-        persist(|| self.objects.put(&name, bundle.clone())).await;
+        self.objects.upload(&name, bundle).await;
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! These series of `pelton_cluster_*` need more than their help texts:
 //!
-//! - `object_store_failing`: 1 from a failed request and probe of the object store until a probe
-//!   succeeds.
+//! - `object_store_failing`, `nats_failing`: 1 while a request has been failing for 10 s. Time without
+//!   a lease or with a full JetStream does not count for NATS.
 //! - `object_store_requests_total`, `object_store_failures_total`: A request counts once, with its
 //!   two retries.
 //! - `stream_bytes`, `pack_bytes`: The size of each replica of the shard's stream, and of its
@@ -37,20 +37,14 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
 pub(in crate::admin::handlers) fn status(cx: &Context) -> Option<Status> {
     let mut status = cx.shared().member.as_ref()?.cluster.status();
     status
-        .nodes
-        .iter_mut()
-        .for_each(|it| redact(cx, &mut it.error));
-    status
         .shards
         .iter_mut()
         .for_each(|it| redact(cx, &mut it.error));
-    // A metric depends on its presence.
-    if let Some(error) = status
-        .object_store_error
-        .as_mut()
-        .filter(|_| cx.is_restricted())
-    {
-        *error = "the object store fails".to_owned();
+    // Metrics and the exit status of `pelton cluster status` depend on the presence of these.
+    let own = [&mut status.object_store_error, &mut status.nats_error];
+    let errors = status.nodes.iter_mut().map(|it| &mut it.error).chain(own);
+    for error in errors.flatten().filter(|_| cx.is_restricted()) {
+        *error = "only a superuser is shown the cause".to_owned();
     }
     Some(status)
 }
@@ -89,6 +83,8 @@ pub(in crate::admin::handlers) fn metrics(
     Status {
         has_lease,
         object_store_error,
+        nats_error,
+        shard_failures,
         stores,
         nodes,
         shards,
@@ -103,8 +99,13 @@ pub(in crate::admin::handlers) fn metrics(
         ),
         (
             "pelton_cluster_object_store_failing",
-            "1 if this node cannot use the object store.",
+            "1 if a request of this node to the object store keeps failing.",
             usize::from(object_store_error.is_some()),
+        ),
+        (
+            "pelton_cluster_nats_failing",
+            "1 if a request of this node to NATS keeps failing.",
+            usize::from(nats_error.is_some()),
         ),
         (
             "pelton_cluster_jetstream_full",
@@ -126,6 +127,9 @@ pub(in crate::admin::handlers) fn metrics(
         page.family(name, Kind::Gauge, help);
         page.number(&[], value as u64);
     }
+    let help = "Times that a logical shard has failed on this node.";
+    page.family("pelton_cluster_shard_failures_total", Kind::Counter, help);
+    page.number(&[], *shard_failures);
     store_metrics(page, stores);
     let labelled = || shards.iter().map(|it| (it.shard.to_string(), it));
     page.family(

@@ -8,11 +8,32 @@ use crate::admin::response::{self, HttpError, Result};
 
 /// Responds with 200 if every shard can store and serve, and otherwise 503 with each reason.
 pub(in crate::admin) async fn check(cx: &Context) -> Result {
-    check_node(cx, ownership::status(cx).as_ref())
+    respond(&problems_of_node(cx, ownership::status(cx).as_ref()))
+}
+
+/// Also fails for the problems that all nodes of a cluster can have while they still serve. Readiness does
+/// not, since that would take all of them out of their load balancer.
+pub(in crate::admin) async fn check_with_room(cx: &Context) -> Result {
+    let status = ownership::status(cx);
+    let mut problems = problems_of_node(cx, status.as_ref());
+    if let Some(status) = status {
+        let requests = status.failing_requests.iter();
+        problems
+            .extend(requests.map(|it| format!("{it} keeps failing, see `pelton cluster status`")));
+        let shards = status.shards.iter().filter(|it| it.lacks_room);
+        let shards = Vec::from_iter(shards.map(|it| it.shard.to_string()));
+        problems.extend((!shards.is_empty()).then(|| {
+            format!(
+                "no node has room for logical shard {}; add a node, or raise --memory-limit or --max-owned-shards",
+                shards.join(", ")
+            )
+        }));
+    }
+    respond(&problems)
 }
 
 /// The shards of other nodes do not count, or the loss of one node would fail the probes of all.
-fn check_node(cx: &Context, status: Option<&Status>) -> Result {
+fn problems_of_node(cx: &Context, status: Option<&Status>) -> Vec<String> {
     let problems = cx.shards().into_iter().filter_map(|(number, shard)| {
         let problem = shard.health().problem()?;
         Some(format!("shard {number}: {problem}"))
@@ -31,28 +52,12 @@ fn check_node(cx: &Context, status: Option<&Status>) -> Result {
         _ => None,
     });
     let nats = nats.map(str::to_owned);
-    match &problems.chain(nats).chain(store).collect::<Vec<_>>()[..] {
-        [] => Ok(response::text("text/plain", "ok")),
-        problems => Err(HttpError::unavailable(problems.join("; "))),
-    }
+    problems.chain(nats).chain(store).collect()
 }
 
-/// Also fails while a cluster has no room for some logical shards. Readiness does not, since that would
-/// take all nodes out of their load balancer.
-pub(in crate::admin) async fn check_with_room(cx: &Context) -> Result {
-    let status = ownership::status(cx);
-    let healthy = check_node(cx, status.as_ref())?;
-    let shards = status.into_iter().flat_map(|it| it.shards);
-    match &Vec::from_iter(
-        shards
-            .filter(|it| it.lacks_room)
-            .map(|it| it.shard.to_string()),
-    )[..]
-    {
-        [] => Ok(healthy),
-        shards => Err(HttpError::unavailable(format!(
-            "no node has room for logical shard {}; add a node, or raise --memory-limit or --max-owned-shards",
-            shards.join(", ")
-        ))),
+fn respond(problems: &[String]) -> Result {
+    match problems {
+        [] => Ok(response::text("text/plain", "ok")),
+        problems => Err(HttpError::unavailable(problems.join("; "))),
     }
 }

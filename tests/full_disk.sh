@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Usage: PELTON=target/debug/pelton tests/full_disk.sh [FILE_SYSTEM...]
 # Runs the library (crash/full.rs) and the server on small ext4, btrfs and tmpfs file systems that
-# are full, and a mapped tail, spools and a copied directory also on XFS with and without reflinks. Without arguments,
-# it also runs crash/failed_writes.rs, and the kills and power cuts of crash/spools.rs. Mounting them needs root.
+# are full, and a mapped tail, spools and a copied directory also on XFS with and without reflinks. The copy is
+# also made on btrfs without copy-on-write. Without arguments, the script also runs crash/failed_writes.rs, and
+# the kills and power cuts of crash/spools.rs. Mounting them needs root.
 set -euo pipefail
 PELTON=$(realpath "${PELTON:?name the binary: PELTON=target/debug/pelton}")
 cd "$(dirname "$0")/clients"
@@ -21,8 +22,9 @@ mount_new() { # FILE_SYSTEM
   case $1 in
     xfs) truncate -s 300m "$work/image" && mkfs.xfs -q -m reflink=1 "$work/image" ;;
     xfs_in_place) truncate -s 300m "$work/image" && mkfs.xfs -q -m reflink=0 "$work/image" ;;
+    btrfs_in_place) truncate -s 160m "$work/image" && mkfs.btrfs -q "$work/image" ;;
     *) truncate -s 160m "$work/image" && "mkfs.$1" -q "$work/image" ;;
-  esac && mount -o loop "$work/image" "$disk"
+  esac && mount -o loop "$work/image" "$disk" && { [[ $1 != btrfs_in_place ]] || chattr +C "$disk"; }
 }
 
 fill() {
@@ -71,7 +73,7 @@ if (($# == 0)); then
   timeout 10m "${private[@]}" cargo test -q --workspace --locked --test crash failed_writes:: -- --ignored --nocapture
   echo "--- crashes with spools"
   timeout 10m "${private[@]}" cargo test -q --workspace --locked --test crash spools::ext4_and_xfs -- --ignored
-  set -- ext4 btrfs tmpfs xfs xfs_in_place
+  set -- ext4 btrfs btrfs_in_place tmpfs xfs xfs_in_place
 fi
 for file_system; do
   if ! mount_new "$file_system" >"$work/mount.log" 2>&1; then
@@ -81,7 +83,8 @@ for file_system; do
   echo "--- $file_system"
   tests=(full:: spools::full_disk)
   [[ $file_system != xfs* ]] || tests=(full::a_mapped_tail full::a_copy spools::full_disk)
+  [[ $file_system != btrfs_in_place ]] || tests=(full::a_copy)
   PELTON_SMALL_DISK=$disk timeout 15m cargo test -q --workspace --locked --test crash -- --ignored --test-threads=1 "${tests[@]}"
-  [[ $file_system == xfs* ]] || check_server
+  [[ $file_system == xfs* || $file_system == btrfs_in_place ]] || check_server
   umount -l "$disk"
 done

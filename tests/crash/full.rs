@@ -333,7 +333,8 @@ fn a_mapped_tail_survives_a_copy_of_the_directory_and_a_full_disk() {
     assert_eq!(root.join("copy/shard-0/tail").exists(), !has_reflinks);
 }
 
-/// On XFS the copy shares the blocks of the original, and elsewhere the copy has holes.
+/// On XFS, and on btrfs below a directory without copy-on-write, the copy shares the blocks of the original.
+/// Elsewhere it has holes.
 #[test]
 #[ignore = "run by tests/full_disk.sh"]
 fn a_copy_of_a_stopped_directory_leaves_both_room_for_acks() {
@@ -363,6 +364,8 @@ fn a_copy_of_a_stopped_directory_leaves_both_room_for_acks() {
         backlog.send_until_refused(&engine);
         let consumer = backlog.consume(&engine, Some(100), |number| number % 100 != 0);
         consumer.close().expect("space is reserved for acks");
+        let topic = engine.topic("new").open();
+        topic.expect("space is reserved for the metadata");
         std::fs::remove_file(balloon).expect("it exists");
         backlog.await_room(&mut producer(&engine));
         engine.abort();

@@ -63,6 +63,8 @@ pub struct FileStatus {
     pub bytes: u64,
     /// Whether it is a directory.
     pub is_dir: bool,
+    /// The size of its blocks, which can also lie past its end.
+    pub(crate) allocated_bytes: u64,
     /// Whether it has holes.
     pub(crate) is_sparse: bool,
 }
@@ -79,6 +81,7 @@ impl FileStatus {
             inode: Inode { device, number },
             bytes: stat.st_size as u64,
             is_dir: FileType::from_raw_mode(stat.st_mode) == FileType::Directory,
+            allocated_bytes: stat.st_blocks as u64 * 512,
             is_sparse: stat.st_blocks as u64 * 512 < stat.st_size as u64,
         }
     }

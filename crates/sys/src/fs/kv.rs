@@ -18,7 +18,8 @@ use redb::{
 
 use self::checked::CheckedFile;
 use crate::fs::anchored::{Access, AnchoredPath, FileStatus, Inode};
-use crate::fs::reserve::{Reserve, is_full};
+use crate::fs::overwrite::unshare;
+use crate::fs::reserve::{Reserve, is_full, take_space};
 use crate::syscall::with_path;
 
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
@@ -121,6 +122,11 @@ impl Kv {
         let database = reserve.spend(open, || false)?;
         if fresh {
             path.parent().sync_dir()?;
+        }
+        // A copy of the directory may share the blocks, and each commit on a full disk would then use up
+        // some of the reserve. That is also what happens if this fails. redb has locked the file by now.
+        if let Ok(file) = path.open_file(Access::ReadWrite) {
+            let _ = take_space(|| unshare(&file, 0..file.metadata()?.len()));
         }
         let file = path.open_with(rustix::fs::OFlags::PATH);
         let file = file.map_err(|error| with_path("open metadata", &path.shown(), &error))?;

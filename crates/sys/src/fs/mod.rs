@@ -3,6 +3,7 @@
 pub(crate) mod anchored;
 pub(crate) mod copy;
 pub(crate) mod descriptors;
+pub(crate) mod extents;
 pub(crate) mod file;
 #[cfg(feature = "test-syncs")]
 pub(crate) mod held_syncs;

@@ -1,51 +1,24 @@
 //! Makes sure that a part of a file can be overwritten on a full disk.
 //!
 //! A file that was allocated in full can need space again once it has been copied. The copy may
-//! have holes, and on btrfs each write to it takes new blocks. On XFS, `cp` shares the blocks
-//! between both files, so the next write to either takes a new one.
+//! have holes, and on btrfs each write to it takes new blocks. On XFS and btrfs, `cp` can also
+//! share the blocks between both files, so the next write to either takes a new one.
 
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 
 use rustix::fs::FallocateFlags;
 
 use crate::fs::anchored::{Access, AnchoredPath, FileStatus};
 use crate::fs::copy::copy_file;
+use crate::fs::extents::{first_extent, first_shared};
 use crate::fs::file::fallocate;
 use crate::fs::reserve::is_left_copied_on_write;
-use crate::syscall::{check, retry, with_path};
+use crate::syscall::{retry, with_path};
 
-/// The file systems on which a file can be that of an XFS: XFS itself and overlayfs.
-const MAY_SHARE: [u32; 2] = [0x5846_5342, 0x794c_7630];
-
-/// `FIEMAP_EXTENT_SHARED` of `linux/fiemap.h`.
-const SHARED: u32 = 0x2000;
-
-/// `struct fiemap` of `linux/fiemap.h`, without its extents.
-#[repr(C)]
-#[derive(Default)]
-struct Query {
-    start: u64,
-    length: u64,
-    flags: u32,
-    mapped: u32,
-    capacity: u32,
-    reserved: u32,
-}
-
-/// `struct fiemap_extent`.
-#[repr(C)]
-#[derive(Default)]
-struct Extent {
-    logical: u64,
-    physical: u64,
-    length: u64,
-    reserved: [u64; 2],
-    flags: u32,
-    more_reserved: [u32; 3],
-}
+const CHUNK_BYTES: u64 = 256 << 10;
 
 /// Gives the file at `path` blocks of its own throughout `range`. Its contents stay as they are.
 /// The file may be replaced, so the caller must not have it open.
@@ -58,10 +31,9 @@ pub fn own_blocks(path: &AnchoredPath, range: Range<u64>) -> io::Result<()> {
             return replace_by_copy(path);
         }
         let file = path.open_file(Access::ReadWrite)?;
-        // The type varies by target, but its low 32 bits do not.
-        let may_share = MAY_SHARE.contains(&(rustix::fs::fstatfs(&file)?.f_type as u32));
-        if may_share && first_extent(&file, &range).is_ok() {
-            own_extents(&file, range)
+        if first_extent(&file, &range).is_ok() {
+            allocate_holes(&file, range.clone())?;
+            unshare(&file, range)
         } else if FileStatus::of(&file)?.is_sparse {
             fallocate(&file, range.start, range.end - range.start).map(drop)
         } else {
@@ -82,48 +54,44 @@ fn replace_by_copy(path: &AnchoredPath) -> io::Result<()> {
 }
 
 /// On a full XFS, `fallocate` fails even for blocks that the file has, so it gets only the others.
-fn own_extents(file: &File, mut range: Range<u64>) -> io::Result<()> {
+fn allocate_holes(file: &File, mut range: Range<u64>) -> io::Result<()> {
     while !range.is_empty() {
-        let extent = first_extent(file, &range)?;
-        let start = (extent.as_ref()).map_or(range.end, |it| it.logical.max(range.start));
-        if start > range.start {
-            fallocate(file, range.start, start - range.start)?;
+        let next = first_extent(file, &range)?.map_or(range.end..range.end, |it| it.range);
+        if next.start > range.start {
+            fallocate(file, range.start, next.start - range.start)?;
         }
-        let Some(extent) = extent else { break };
-        range.start = range.end.min(extent.logical + extent.length);
-        if extent.flags & SHARED != 0 {
-            let (mode, bytes) = (FallocateFlags::UNSHARE_RANGE, range.start - start);
-            match retry(|| Ok(rustix::fs::fallocate(file, mode, start, bytes)?)) {
-                // An overlay can also lie on btrfs, which cannot do that.
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => break,
-                other => other?,
-            }
+        range.start = next.end;
+    }
+    Ok(())
+}
+
+/// Replaces the blocks in `range` that `file` shares with another. Nothing else may write to it meanwhile.
+pub(crate) fn unshare(file: &File, mut range: Range<u64>) -> io::Result<()> {
+    while let Some(shared) = first_shared(file, range.clone())? {
+        let (mode, bytes) = (FallocateFlags::UNSHARE_RANGE, shared.end - shared.start);
+        range.start = shared.end;
+        match retry(|| Ok(rustix::fs::fallocate(file, mode, shared.start, bytes)?)) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => rewrite(file, shared)?,
+            other => other?,
         }
     }
     Ok(())
 }
 
-fn first_extent(file: &File, range: &Range<u64>) -> io::Result<Option<Extent>> {
-    #[repr(C)]
-    struct Map(Query, Extent);
-    let query = Query {
-        start: range.start,
-        length: range.end - range.start,
-        capacity: 1,
-        ..Query::default()
-    };
-    let mut map = Map(query, Extent::default());
-    let request = libc::_IOWR::<Query>(b'f'.into(), 11);
-    // SAFETY: the descriptor is open, and FS_IOC_FIEMAP accesses the query and `capacity` extents
-    // after it.
-    check(unsafe { libc::ioctl(file.as_raw_fd(), request, &raw mut map) })?;
-    Ok((map.0.mapped > 0).then_some(map.1))
+/// btrfs cannot unshare blocks on request, but the first write to a shared block takes a new one. A crash
+/// leaves either, with the same contents. Unlike a copy of the file, this needs room only for `range`.
+fn rewrite(file: &File, range: Range<u64>) -> io::Result<()> {
+    let (mut chunk, end) = (Vec::new(), range.end.min(file.metadata()?.len()));
+    for offset in (range.start..end).step_by(CHUNK_BYTES as usize) {
+        chunk.resize(CHUNK_BYTES.min(end - offset) as usize, 0);
+        file.read_exact_at(&mut chunk, offset)?;
+        file.write_all_at(&chunk, offset)?;
+    }
+    file.sync_data()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::FileExt;
-
     use super::*;
 
     #[test]

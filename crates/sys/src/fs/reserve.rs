@@ -6,9 +6,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::{PoisonError, RwLock};
 
+use rustix::fs::FallocateFlags;
+
 use crate::fs::anchored::{Access, AnchoredPath, FileStatus};
+use crate::fs::extents::first_shared;
 use crate::fs::file::fallocate;
-use crate::syscall::check;
+use crate::syscall::{check, retry};
 
 const RESERVE_FILE: &str = ".reserve";
 /// Enough for hundreds of transactions, even if redb reused none of its pages.
@@ -24,6 +27,9 @@ static RELEASED: RwLock<()> = RwLock::new(());
 
 /// A file without contents that holds disk space. The file is the only state, so any number of
 /// values may refer to it.
+///
+/// On btrfs, `cp` shares even the blocks that were never written, and releasing those would free nothing.
+/// It does not share blocks past the end of a file, so there the file is empty and its blocks lie past its end.
 #[derive(Clone, Debug)]
 pub struct Reserve {
     path: AnchoredPath,
@@ -47,11 +53,11 @@ impl Reserve {
     /// Creates the file, and brings it as close to its size as the disk allows. Errors are ignored,
     /// because the next real write reports their cause.
     pub fn restore(&self) {
-        if !self
-            .path
-            .status()
-            .is_ok_and(|it| it.bytes == self.bytes && !it.is_sparse)
-        {
+        let is_whole = |file: File| {
+            let status = FileStatus::of(&file);
+            status.is_ok_and(|it| held_by(&it) == self.bytes && !it.is_sparse) && !is_shared(&file)
+        };
+        if !self.path.open_file(Access::Read).is_ok_and(is_whole) {
             let _ = take_space(|| self.resize());
         }
     }
@@ -83,7 +89,7 @@ impl Reserve {
     }
 
     fn held(&self) -> u64 {
-        self.path.status().map_or(0, |file| file.bytes)
+        self.path.status().map_or(0, |file| held_by(&file))
     }
 
     fn step(&self) -> u64 {
@@ -92,10 +98,18 @@ impl Reserve {
 
     fn resize(&self) -> io::Result<()> {
         let file = self.path.open_or_create()?;
-        let mut held = file.metadata()?.len();
+        if is_shared(&file) {
+            file.set_len(0)?;
+        }
+        let status = FileStatus::of(&file)?;
+        let is_past_end = status.bytes == 0 && btrfs_flags(&file).is_some();
+        let mut held = match is_past_end {
+            true => status.allocated_bytes,
+            false => status.bytes,
+        };
         if held > self.bytes {
             held = self.bytes;
-            file.set_len(held)?;
+            shrink(&file, held)?;
         }
         // A copy of the directory may have left holes, which reserve nothing.
         if FileStatus::of(&file)?.is_sparse {
@@ -103,7 +117,10 @@ impl Reserve {
         }
         while held < self.bytes {
             let bytes = self.step().min(self.bytes - held);
-            if !fallocate(&file, held, bytes)? {
+            if is_past_end {
+                let mode = FallocateFlags::KEEP_SIZE;
+                retry(|| Ok(rustix::fs::fallocate(&file, mode, held, bytes)?))?;
+            } else if !fallocate(&file, held, bytes)? {
                 file.write_all_at(&vec![0; bytes as usize], held)?;
             }
             held += bytes;
@@ -114,14 +131,37 @@ impl Reserve {
     /// Gives up one step above `floor`. Returns whether there was any.
     fn release(&self, floor: u64) -> bool {
         let held = self.held();
-        let shrink = || {
+        let release = || {
             let file = self.path.open_file(Access::ReadWrite)?;
-            file.set_len(held.saturating_sub(self.step()).max(floor))?;
+            shrink(&file, held.saturating_sub(self.step()).max(floor))?;
             // A journaling file system reuses blocks only after their release is committed.
             file.sync_all()
         };
-        held > floor && shrink().is_ok()
+        held > floor && release().is_ok() && self.held() < held
     }
+}
+
+fn held_by(reserve: &FileStatus) -> u64 {
+    match reserve.bytes {
+        0 => reserve.allocated_bytes,
+        bytes => bytes,
+    }
+}
+
+/// Frees the blocks of a reserve beyond the first `bytes`.
+fn shrink(reserve: &File, bytes: u64) -> io::Result<()> {
+    let status = FileStatus::of(reserve)?;
+    if status.bytes > 0 {
+        return reserve.set_len(bytes);
+    }
+    let mode = FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE;
+    let excess = status.allocated_bytes.saturating_sub(bytes);
+    retry(|| Ok(rustix::fs::fallocate(reserve, mode, bytes, excess)?))
+}
+
+fn is_shared(reserve: &File) -> bool {
+    let bytes = reserve.metadata().map_or(0, |it| it.len());
+    first_shared(reserve, 0..bytes).is_ok_and(|it| it.is_some())
 }
 
 /// Runs `allocate` at a time when it cannot take the space that a reserve has just released.

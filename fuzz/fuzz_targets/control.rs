@@ -16,7 +16,10 @@ mod entry;
 #[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
 
+use pelton_control::letters::{Fate, Letters, Settlement};
 use pelton_control::protocol::{Request, RequestParser, encode_response, read_response};
+use pelton_control::report::letters::Task;
+use pelton_control::report::peek::Query;
 
 fn valid(kind: u8) -> Option<Vec<u8>> {
     let (topic, name) = ("jobs".to_owned(), "w\u{f6}rkers\n".to_owned());
@@ -33,20 +36,25 @@ fn valid(kind: u8) -> Option<Vec<u8>> {
         3 => Request::Members { topic },
         4 => Request::Stats { topic },
         5 => Request::Peek {
-            id: None,
             topic,
             subscription: Some(name),
-            count: u32::MAX,
+            query: Query {
+                count: u32::MAX,
+                ..Query::default()
+            },
         },
         6 => Request::Trace {
             topic: Some(topic),
             subscription: Some(name),
         },
         7 => Request::Backup { path: name },
-        8 => Request::ReturnDeadLetters {
+        8 => Request::DeadLetters {
             topic,
             subscription: name,
-            only: Some(vec![[u64::MAX, 0]]),
+            task: Task::Settle(Settlement::new(
+                Fate::Return,
+                Letters::At(&[Default::default()]),
+            )),
         },
         9 => return Some(encode_response(&Ok(name))),
         10 => return Some(encode_response(&Err(name))),

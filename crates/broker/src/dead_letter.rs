@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_metrics::Counter;
-use pelton_ordered::OrderedMap;
+use pelton_ordered::{OrderedMap, OrderedSet};
 pub(crate) use pelton_storage::DeadReason;
 use pelton_storage::{Log, TopicSlot};
 
-use crate::api::{Effect, Letter, LetterKindFn, Letters, Policy, SourceGate};
+use crate::api::{Effect, Letter, LetterKindFn, Letters, Policy, Reply, RequestId, SourceGate};
 use crate::ids::SubId;
 
 /// No further copy is sent while this many bytes or groups are in flight.
@@ -119,6 +119,10 @@ pub(crate) struct DeadLetters {
     next_retry_ns: Option<u64>,
     /// Of the subscriptions that have sent a letter from this shard.
     gates: OrderedMap<SubId, SourceGate>,
+    /// Those of them whose default topic has another owner.
+    displaced: OrderedSet<SubId>,
+    /// Requests that wait for the copies of a subscription with numbers below some limit.
+    waiters: Vec<(RequestId, SubId, u64)>,
     kind_of: Option<LetterKindFn>,
 }
 
@@ -132,7 +136,7 @@ impl DeadLetters {
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.jobs == 0
+        self.jobs == 0 && self.waiters.is_empty()
     }
 
     #[inline]
@@ -177,6 +181,31 @@ impl DeadLetters {
         self.retries.retain(|_, job| stays(job));
         self.update_next_retry();
         self.gates.remove(&sub);
+        self.displaced.remove(&sub);
+    }
+
+    /// Returns whether the letters of `sub` go to its [second name](crate::LetterSource::second_name).
+    pub(crate) fn is_displaced(&self, sub: SubId) -> bool {
+        self.displaced.contains(&sub)
+    }
+
+    /// Makes a request wait until each pending copy of `sub` is stored or has failed.
+    pub(crate) fn await_copies(&mut self, id: RequestId, sub: SubId) {
+        self.waiters.push((id, sub, self.next_number));
+    }
+
+    /// Replies to the requests whose wait has ended.
+    pub(crate) fn release_waiters(&mut self, effects: &mut VecDeque<Effect>) {
+        let mut waiters = std::mem::take(&mut self.waiters);
+        let has_ended = |&mut (_, sub, end): &mut (RequestId, SubId, u64)| {
+            let mut jobs = self.in_flight().chain(&self.unsent);
+            !jobs.any(|it| it.entry.sub == sub && it.number < end && it.failure.is_none())
+        };
+        for (id, ..) in waiters.extract_if(.., has_ended) {
+            let reply = Ok(Reply::Done);
+            effects.push_back(Effect::Reply { id, reply });
+        }
+        self.waiters = waiters;
     }
 
     /// Returns the gate that goes with each letter of `sub`.
@@ -319,10 +348,19 @@ impl DeadLetters {
     }
 
     /// Removes the first `stored` jobs of a group, whose copies are durable. The others are sent next.
+    /// If none is stored, their topic has another owner.
     pub(crate) fn complete(&mut self, token: u64, stored: usize) -> Vec<DeadEntry> {
         let mut jobs = self.take_sent(token);
-        let rest = jobs.drain(stored.min(jobs.len())..);
-        rest.rev().for_each(|it| self.unsent.push_front(it));
+        if let Some(first) = jobs.get(stored) {
+            if stored == 0 {
+                self.displaced.insert(first.entry.sub);
+            }
+            // The rest of an earlier group may have come back just before.
+            let earlier = self.unsent.iter().take_while(|it| it.number < first.number);
+            let earlier = Vec::from_iter(self.unsent.drain(..earlier.count()));
+            let again = earlier.into_iter().chain(jobs.drain(stored..));
+            again.rev().for_each(|it| self.unsent.push_front(it));
+        }
         self.jobs -= jobs.len();
         Vec::from_iter(jobs.into_iter().map(|it| it.entry))
     }
@@ -424,6 +462,30 @@ mod tests {
         assert!(matches!(sizes(Some(|_| None), 100), (2..8, 5_000)));
         assert_eq!(sizes(Some(|_| None), 1 << 20), (8, 8));
         assert_eq!(sizes(None, 100), (SENT_GROUPS_MAX, SENT_GROUPS_MAX));
+    }
+
+    #[test]
+    fn groups_that_another_owner_refuses_are_sent_again_in_their_order() {
+        let mut outbox = outbox(None, 3);
+        assert_eq!(send(&mut outbox, 1), [[0], [1], [2]]);
+        assert!((0..3).all(|token| outbox.complete(token, 0).is_empty()));
+        assert!(outbox.is_displaced(SubId::default()));
+        assert_eq!(send(&mut outbox, 1), [[0], [1], [2]]);
+    }
+
+    #[test]
+    fn a_request_waits_until_the_earlier_copies_are_stored_or_have_failed() {
+        let (mut outbox, mut replies) = (outbox(None, 2), VecDeque::new());
+        outbox.await_copies(RequestId(7), SubId::default());
+        let later = outbox.peek().unwrap();
+        outbox.push(later);
+        send(&mut outbox, 1);
+        outbox.complete(0, 1);
+        outbox.release_waiters(&mut replies);
+        assert!(replies.is_empty());
+        outbox.fail(1, "full", 0);
+        outbox.release_waiters(&mut replies);
+        assert_eq!(replies.len(), 1);
     }
 
     #[test]

@@ -58,12 +58,12 @@ pub(crate) enum Change {
     Terminate(TopicId),
     /// Gives a producer exclusive access in this epoch.
     ExclusiveProducer(Box<OpenProducer>, u64),
-    /// Creates the letter's initial subscription, and its topic if there is a key for it, then
-    /// appends the letter.
+    /// Creates the letters' topic and initial subscription, each if there is a key for it. Then gives the
+    /// topic to their claimant, and appends them.
     DeadLetterTarget {
         /// The key and the creation time.
         topic: Option<(TopicKey, u64)>,
-        subscription: SubKey,
+        subscription: Option<SubKey>,
         letters: Box<Letters>,
     },
 }

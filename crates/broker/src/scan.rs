@@ -414,7 +414,8 @@ fn start_mut(request: &mut Request) -> Option<&mut InitialPosition> {
             SubscriptionOp::Create(start)
             | SubscriptionOp::CreateWithin(start, _)
             | SubscriptionOp::Seek(SeekTo::Start(start))
-            | SubscriptionOp::SeekExactly(SeekTo::Start(start)),
+            | SubscriptionOp::SeekExactly(SeekTo::Start(start))
+            | SubscriptionOp::Rewind(SeekTo::Start(start)),
         ) => Some(start),
         _ => None,
     }
@@ -425,7 +426,7 @@ fn sought_subscription(request: &Request) -> Option<(TopicId, &str)> {
         Request::Subscription(
             topic,
             name,
-            SubscriptionOp::Seek(_) | SubscriptionOp::SeekExactly(_),
+            SubscriptionOp::Seek(_) | SubscriptionOp::SeekExactly(_) | SubscriptionOp::Rewind(_),
         ) => Some((*topic, name)),
         _ => None,
     }

@@ -4,14 +4,12 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use pelton_ordered::OrderedMap;
-use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{FoundTopic, InitialPosition, TopicStats};
-use pelton_shard::returns::{Caller as _, return_letters};
-use pelton_shard::{ShardCall, ShardStats, Trace};
+use pelton_shard::{Caller as _, ShardCall, ShardStats, Trace};
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
-use crate::backlog::Jobs;
+use crate::letters::stores;
 use crate::protocol::{Request, Response};
 use crate::report::overview::{self, Overview};
 use crate::report::{
@@ -87,32 +85,29 @@ impl<'a> Answers<'a> {
             Request::Peek {
                 topic,
                 subscription,
-                count,
-                id,
-            } => {
-                let jobs = id.map_or(Jobs::All, |[ledger, entry]| {
-                    Jobs::At(Position { ledger, entry })
-                });
-                to_json(
-                    peek::backlogs(target, &topic, subscription.as_deref(), (jobs, None), count)
-                        .await?,
-                )
-            }
+                query,
+            } => to_json(peek::backlogs(target, &topic, subscription.as_deref(), &query).await?),
             Request::Trace {
                 topic,
                 subscription,
             } => Ok(self.trace(topic, subscription).await?.to_json()),
             Request::Backup { path } => to_json(Backup::from(target.backup(path.into()).await?)),
-            Request::ReturnDeadLetters {
+            Request::DeadLetters {
                 topic,
                 subscription,
-                only,
+                mut task,
             } => {
-                let position = |[ledger, entry]: [u64; 2]| Position { ledger, entry };
-                let only = only.map(|ids| ids.into_iter().map(position).collect());
-                let outcome = return_letters(target, &topic, &subscription, only).await?;
-                to_json(json!({ "returned": outcome.into_count()? }))
+                let mut listed = Vec::new();
+                for store in stores(target, &target.members(&topic), &subscription).await? {
+                    listed.extend(task.run(target, &store).await?);
+                }
+                to_json(task.report(listed)?)
             }
+            Request::Rewind {
+                topic,
+                subscription,
+                to,
+            } => to_json(target.rewind(&topic, &subscription, to.into()).await?),
         }
     }
 

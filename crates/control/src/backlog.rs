@@ -2,14 +2,14 @@
 
 use pelton_codec::native::Frame;
 use pelton_codec::{Decoder, Stored};
+use pelton_shard::Caller;
 use pelton_shard::ShardCall;
 use pelton_shard::broker::keys::{may_have_key, stored_hash};
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
-    ATTEMPTS_PROPERTY, CHUNK_PROPERTY, ERROR_PROPERTY, EntryState, EntryStatus, Properties, Run,
-    TopicId,
+    ATTEMPTS_PROPERTY, CHUNK_PROPERTY, ERROR_PROPERTY, EntryState, EntryStatus, LetterSource,
+    Properties, Run, TopicId,
 };
-use pelton_shard::returns::Caller;
 use serde::{Deserialize, Serialize};
 
 /// A page ends with the message that reaches about this size as JSON, because it is built in the engine's process.
@@ -90,6 +90,8 @@ pub struct Page {
 pub struct PageReader {
     /// The page so far.
     pub page: Page,
+    /// If present, the page gets only the dead letters of this source.
+    pub(crate) source: Option<LetterSource>,
     count: usize,
     /// Includes the messages that were taken out.
     bytes: usize,
@@ -168,6 +170,7 @@ impl PageReader {
     pub fn new(count: usize) -> PageReader {
         PageReader {
             page: Page::default(),
+            source: None,
             count,
             bytes: 0,
         }
@@ -240,7 +243,9 @@ impl PageReader {
         } else {
             0
         };
-        if jobs.position().is_some_and(|it| it != position) {
+        let is_foreign =
+            self.source.is_some() && self.source != LetterSource::of_letter(stored.annotations);
+        if is_foreign || jobs.position().is_some_and(|it| it != position) {
             return None;
         }
         if self.room() == 0 {
@@ -297,6 +302,15 @@ impl PageReader {
             (rest, index) = (after, index + 1);
         }
         None
+    }
+}
+
+/// Returns whether an entry with the hash of `key` has that key, as far as that can be told.
+pub(crate) fn is_of_key(entry: Stored<'_>, key: &[u8]) -> bool {
+    let is_own = |body: &[u8]| !only_shares_hash(body, entry.meta.key_hash, key);
+    match entry.is_native() {
+        true => is_own(entry.body),
+        false => convert(entry).ok().is_none_or(|it| is_own(&it)),
     }
 }
 

@@ -12,10 +12,12 @@
 //! | `timer` | the deadlines of the thread |
 //! | [`protocol`] | the bytes on the socket |
 //! | [`report`] | the reports, which the admin API shares |
+//! | [`letters`] | listing, returning and discarding dead letters |
 //! | [`backlog`] | the unacked messages of a subscription, in pages |
 #![forbid(unsafe_code)]
 
 pub mod backlog;
+pub mod letters;
 pub mod protocol;
 pub mod report;
 
@@ -28,7 +30,7 @@ mod timer;
 
 pub use client::{Client, ClientError};
 pub use listener::{Listener, Listening};
-pub use target::Target;
+pub use target::{Failure, Target};
 
 /// The name of the socket in a data directory. It is hidden, because earlier versions refuse a directory
 /// with any other unknown file, and a crash leaves the socket behind.

@@ -10,7 +10,12 @@
 
 use std::io::{self, BufRead, Read as _};
 
+use pelton_shard::broker::InitialPosition;
+use pelton_shard::broker::storage::Position;
 use serde::{Deserialize, Serialize};
+
+use crate::report::letters::Task;
+use crate::report::peek::Query;
 
 /// The longest request, which has room for more than 20,000 message ids.
 pub const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -27,7 +32,7 @@ const REFUSAL_CHARS_MAX: usize = 200;
 /// JSON, or the reason for a failure.
 pub type Response = Result<String, String>;
 
-/// All that a client can ask for. Nothing here deletes, seeks or skips.
+/// All that a client can ask for. Nothing here drops a message, other than a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[expect(missing_docs, reason = "the fields are the arguments of the commands")]
@@ -49,10 +54,7 @@ pub enum Request {
     Peek {
         topic: String,
         subscription: Option<String>,
-        count: u32,
-        /// The ledger and the entry of the only one to show.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        id: Option<[u64; 2]>,
+        query: Query,
     },
     /// The contents of the flight recorder, with the slow messages of all subscriptions or of some.
     Trace {
@@ -61,12 +63,39 @@ pub enum Request {
     },
     /// Writes a backup to an absolute path.
     Backup { path: String },
-    /// Returns all dead letters, or `only` those with these ledgers and entries.
-    ReturnDeadLetters {
+    /// Lists, returns or discards the dead letters of a subscription.
+    DeadLetters {
         topic: String,
         subscription: String,
-        only: Option<Vec<[u64; 2]>>,
+        task: Task,
     },
+    /// Rewinds a subscription on all partitions.
+    Rewind {
+        topic: String,
+        subscription: String,
+        to: Past,
+    },
+}
+
+/// The target of a [`Request::Rewind`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Past {
+    /// The oldest entry.
+    Earliest,
+    /// A time in Unix milliseconds.
+    Since(u64),
+    /// An entry.
+    At(Position),
+}
+
+impl From<Past> for InitialPosition {
+    fn from(to: Past) -> InitialPosition {
+        match to {
+            Past::Earliest => InitialPosition::Earliest,
+            Past::Since(unix_ms) => InitialPosition::Since(unix_ms),
+            Past::At(position) => InitialPosition::At(position),
+        }
+    }
 }
 
 impl Request {
@@ -88,10 +117,7 @@ impl Request {
 
     /// Returns whether its duration depends on the data, so that it has no time limit.
     pub(crate) fn is_untimed(&self) -> bool {
-        matches!(
-            self,
-            Request::Backup { .. } | Request::ReturnDeadLetters { .. }
-        )
+        matches!(self, Request::Backup { .. } | Request::DeadLetters { .. })
     }
 }
 

@@ -5,8 +5,10 @@ use std::fmt;
 use std::path::PathBuf;
 
 use pelton_ordered::OrderedSet;
-use pelton_shard::broker::{Explanation, FoundTopic};
-use pelton_shard::returns::Caller;
+use pelton_shard::Caller;
+use pelton_shard::broker::{
+    Explanation, FoundTopic, InitialPosition, Request, RequestError, SubscriptionOp,
+};
 use pelton_shard::{
     BackupReport, Backups, CallError, Clock, Kv, Owners, Retry, Router, Runtime, ShardCall,
     ShardHandle, TopicReport, partition,
@@ -159,6 +161,30 @@ impl Target {
         all
     }
 
+    pub(crate) async fn rewind(
+        &self,
+        topic: &str,
+        subscription: &str,
+        to: InitialPosition,
+    ) -> Result<(), String> {
+        let members = self.members(topic);
+        if let (InitialPosition::At(_), [first, _, ..]) = (to, &members[..]) {
+            return Err(format!(
+                "{topic} has partitions, and an id belongs to one; name it, such as {first}"
+            ));
+        }
+        for name in &members {
+            let id = self
+                .call(name, ShardCall::find_topic(name.clone()))
+                .await?
+                .id;
+            let rewind =
+                Request::Subscription(id, subscription.into(), SubscriptionOp::Rewind(to.into()));
+            self.call(name, ShardCall::from(rewind)).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn backup(&self, to: PathBuf) -> Result<BackupReport, String> {
         // A client does not know the program's working directory.
         if !to.is_absolute() {
@@ -169,26 +195,38 @@ impl Target {
     }
 }
 
+/// The failure of a request to a shard, which becomes the text of a response.
+#[derive(Debug)]
+pub struct Failure(CallError);
+
+impl From<Failure> for String {
+    fn from(Failure(error): Failure) -> String {
+        match error {
+            CallError::Refused(error) => error.to_string(),
+            CallError::NoReply => stopped(error),
+            CallError::Unexpected(reply) => format!("unexpected reply {reply:?}"),
+        }
+    }
+}
+
 impl Caller for Target {
-    type Error = String;
+    type Error = Failure;
 
     fn call<T: Send + 'static>(
         &self,
         topic: &str,
         call: ShardCall<T>,
-    ) -> impl Future<Output = Result<T, String>> {
+    ) -> impl Future<Output = Result<T, Failure>> {
         let reply = self.owners.of(topic).call::<T>(call);
-        async move {
-            reply.await.map_err(|error| match error {
-                CallError::Refused(error) => error.to_string(),
-                CallError::NoReply => stopped(error),
-                CallError::Unexpected(reply) => format!("unexpected reply {reply:?}"),
-            })
-        }
+        async move { reply.await.map_err(Failure) }
     }
 
-    fn describe(error: String) -> String {
-        error
+    fn describe(error: Failure) -> String {
+        error.into()
+    }
+
+    fn is_not_found(error: &Failure) -> bool {
+        matches!(error.0, CallError::Refused(RequestError::NotFound { .. }))
     }
 }
 

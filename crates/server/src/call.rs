@@ -2,9 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pelton_control::letters::Store;
+use pelton_control::report::letters::Task;
 use pelton_shard::broker::flow::DispatchRate;
 use pelton_shard::broker::storage::{Durability, Encoding};
-use pelton_shard::broker::{InitialPosition, Letter, Letters, SubscriptionOp};
+use pelton_shard::broker::{InitialPosition, Letter, LetterSource, Letters, SubscriptionOp};
 use pelton_wire::ServerError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -17,22 +19,21 @@ use crate::topic::Role;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
     /// Returns the partition count.
-    Partitions {
-        topic: String,
-        may_create: bool,
-    },
+    Partitions { topic: String, may_create: bool },
     /// Returns a version of a schema, or the current one.
-    Schema {
-        topic: String,
-        version: Option<u64>,
-    },
+    Schema { topic: String, version: Option<u64> },
     /// Returns a [`Listing`].
     Topics,
     /// Returns the number of topics and partitions that the shard holds in a namespace.
-    CountTopics {
-        namespace: String,
-    },
+    CountTopics { namespace: String },
+    /// Returns nothing, or 0 if the topic has another owner than the letter's claimant.
     Letter(RemoteLetter),
+    /// Runs the part of an admin request for the dead letters in one topic. An error has an HTTP status.
+    Letters {
+        store: Store,
+        task: Task,
+        restricted_to: Option<String>,
+    },
     /// Returns the version of a dead letter's schema, registering it if it is new.
     ImportSchema {
         topic: String,
@@ -46,9 +47,7 @@ pub(crate) enum Call {
         query: String,
     },
     /// Returns the logical shard of a partition.
-    FindShard {
-        topic: String,
-    },
+    FindShard { topic: String },
     /// Checks the schema of a partition's client at the home, and returns the version that it uses.
     AdmitSchema {
         topic: String,
@@ -124,6 +123,7 @@ pub(crate) enum SubscriptionChange {
     SeekToEarliest,
     SeekToLatest,
     SeekToTime(u64),
+    RewindToTime(u64),
 }
 
 impl From<SubscriptionChange> for SubscriptionOp {
@@ -136,6 +136,9 @@ impl From<SubscriptionChange> for SubscriptionOp {
             SubscriptionChange::SeekToEarliest => seek(InitialPosition::Earliest),
             SubscriptionChange::SeekToLatest => seek(InitialPosition::Latest),
             SubscriptionChange::SeekToTime(unix_ms) => seek(InitialPosition::Since(unix_ms)),
+            SubscriptionChange::RewindToTime(unix_ms) => {
+                SubscriptionOp::Rewind(InitialPosition::Since(unix_ms).into())
+            }
         }
     }
 }
@@ -174,6 +177,8 @@ pub(crate) fn decode<T: DeserializeOwned>(answer: Result<Vec<u8>, String>) -> Re
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RemoteLetter {
     topic: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    claimant: Option<LetterSource>,
     /// An index into [`DURABILITIES`].
     durability: usize,
     initial_subscription: String,
@@ -198,6 +203,7 @@ impl From<Letters> for RemoteLetter {
         let letter = letters.all.swap_remove(0);
         RemoteLetter {
             topic: letters.topic,
+            claimant: letters.claimant,
             durability: DURABILITIES
                 .iter()
                 .take_while(|it| **it != letters.durability)
@@ -230,6 +236,7 @@ impl RemoteLetter {
         };
         Some(Letters {
             topic: self.topic,
+            claimant: self.claimant,
             durability: *DURABILITIES.get(self.durability)?,
             initial_subscription: self.initial_subscription,
             all: vec![letter],

@@ -172,12 +172,15 @@ impl LetterRoute for Member {
         self.is_home(topic) && partition::parse(topic).is_none()
     }
 
-    fn send(&self, letters: Box<Letters>, done: Done<Result<(), String>>) {
+    fn send(&self, letters: Box<Letters>, done: Done<Result<usize, String>>) {
         let (shard, call) = (
             self.home_of(&letters.topic),
             Call::Letter((*letters).into()),
         );
-        let done = |answer| done(decode(answer).map_err(|it| it.text));
+        let done = |answer| {
+            let stored = decode::<Option<usize>>(answer).map_err(|it| it.text);
+            done(stored.map(|it| it.unwrap_or(1)));
+        };
         self.cluster.call(shard, encode(&call), Box::new(done));
     }
 }

@@ -23,7 +23,7 @@
 //! | `endpoint` | the shard's side of producers and consumers |
 //! | `backend` | disk and metadata I/O, real or simulated; recovery |
 //! | `volume` | the interface of the replicated storage that replaces a directory in a cluster |
-//! | `operations` | deletions and returns of dead letters, which take several requests |
+//! | `operations` | deletions and other operations that take several requests |
 //! | [`port`] | the lanes, handles and replies by which other threads reach a shard |
 //! | `health`, `stats` | what a shard reports about itself: failures, turn statistics, spans |
 //! | [`names`], [`partition`] | the spellings of topic names; the rules for partitioned topics |
@@ -75,8 +75,8 @@ pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use lifecycle::split::Split;
 pub use lifecycle::start::Attachment;
 pub use observe::cycles::STUCK_NS;
+pub use operations::Caller;
 pub use operations::deletion::delete_topics;
-pub use operations::returns;
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
 pub use placement::routes::{Owners, Router};
 pub use placement::walk::{Retry, Walked};

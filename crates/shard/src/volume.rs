@@ -79,7 +79,8 @@ pub trait LetterRoute: Debug + Send + Sync + RefUnwindSafe {
     fn is_local(&self, topic: &str) -> bool;
 
     /// Starts to store the first of `letters` in another engine. An engine with a route sends them singly.
-    fn send(&self, letters: Box<Letters>, done: Done<Result<(), String>>);
+    /// The result is the number of stored letters.
+    fn send(&self, letters: Box<Letters>, done: Done<Result<usize, String>>);
 }
 
 /// The storage of an engine that is one logical shard of a cluster.

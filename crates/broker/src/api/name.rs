@@ -30,12 +30,15 @@ pub fn check_name(what: Resource, name: &str) -> Result<(), RequestError> {
 }
 
 /// Returns whether two names differ at most by the prefixes that a Pulsar name may omit.
-pub(crate) fn may_be_same_topic(a: &str, b: &str) -> bool {
-    let [a, b] = [a, b].map(|name| {
-        let path = name.strip_prefix("persistent://").unwrap_or(name);
-        path.strip_prefix("public/default/").unwrap_or(path)
-    });
-    a == b
+#[must_use]
+pub fn may_be_same_topic(a: &str, b: &str) -> bool {
+    without_defaults(a) == without_defaults(b)
+}
+
+/// Removes the prefixes that a Pulsar name may omit.
+pub(super) fn without_defaults(topic: &str) -> &str {
+    let path = topic.strip_prefix("persistent://").unwrap_or(topic);
+    path.strip_prefix("public/default/").unwrap_or(path)
 }
 
 /// Returns the number that identifies a producer in the log: the 64-bit FNV-1a hash of its name.

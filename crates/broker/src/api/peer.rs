@@ -6,13 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pelton_flow::{Allotment, AllotmentRequest, DispatchRate, Limits, Refund, ScopeKind, Unit};
 use pelton_storage::{Durability, Encoding};
 
-use super::{AckSet, Properties, push_property};
+use super::{AckSet, LetterSource, Properties, push_property};
 
 /// Dead letters of one subscription, which travel to their topic together and share a reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Letters {
     /// The dead-letter topic, created if necessary.
     pub topic: String,
+    /// Present if `topic` is the default name for this source, which then has to own it. If another does,
+    /// the reply is that no letter was stored.
+    pub claimant: Option<LetterSource>,
     /// The source topic's durability, used if the topic is created.
     pub durability: Durability,
     /// A subscription created at the earliest position before the append, so that the letters are

@@ -8,7 +8,9 @@ use pelton_storage::{Durability, SubKey, TopicKey};
 use serde::{Deserialize, Serialize};
 
 use super::policy::is_default;
-use super::{DeduplicationLimits, IdWindow, KeepNewest, Policy, SubscriptionProperties};
+use super::{
+    DeduplicationLimits, IdWindow, KeepNewest, LetterSource, Policy, SubscriptionProperties,
+};
 
 /// Prefix of the keys of topic records; the topic's name follows.
 pub const TOPIC_PREFIX: &str = "topic/";
@@ -64,6 +66,9 @@ pub struct TopicRecord {
     /// Whether the topic is terminated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub terminated: bool,
+    /// The subscription that owns it as its dead-letter topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub letters_of: Option<LetterSource>,
     /// Its durable subscriptions.
     pub subscriptions: Vec<SubscriptionRecord>,
     /// The stored amendments have numbers below this. Writing the whole record removes them.
@@ -168,6 +173,7 @@ impl TopicRecord {
             is_partition: false,
             topic_epoch: None,
             terminated: false,
+            letters_of: None,
             subscriptions: Vec::new(),
             amendments: 0,
         };

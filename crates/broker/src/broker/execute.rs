@@ -164,18 +164,20 @@ impl Broker {
             }
             SubscriptionOp::CancelSubscribe(token) => self.cancel_subscribe(sub?, token),
             SubscriptionOp::Delete => self.unsubscribe(id, sub?),
-            SubscriptionOp::Seek(_) | SubscriptionOp::SeekExactly(_)
+            SubscriptionOp::Seek(_)
+            | SubscriptionOp::SeekExactly(_)
+            | SubscriptionOp::Rewind(_)
                 if sub.as_ref().is_ok_and(|&it| self.writes.delays_seek(it)) =>
             {
                 self.writes
                     .defer_seek(sub?, id, Request::Subscription(topic, name, op));
                 Ok(None)
             }
-            SubscriptionOp::Seek(to) => self.seek(id, sub?, &to),
-            SubscriptionOp::SeekExactly(to) => {
+            SubscriptionOp::Seek(to) => self.seek(id, sub?, &to, false),
+            SubscriptionOp::SeekExactly(ref to) | SubscriptionOp::Rewind(ref to) => {
                 let sub = sub?;
-                self.topics[topic].check_start(&to, &self.subs, &self.cx.log)?;
-                self.seek(id, sub, &to)
+                self.topics[topic].check_start(to, &self.subs, &self.cx.log)?;
+                self.seek(id, sub, to, matches!(op, SubscriptionOp::Rewind(_)))
             }
             SubscriptionOp::Skip(to) => self.subs[sub?].skip(to, false, &mut self.cx).map(Some),
             SubscriptionOp::Expire(to) => self.subs[sub?].skip(to, true, &mut self.cx).map(Some),
@@ -199,7 +201,13 @@ impl Broker {
                 Ok(Some(Reply::Entries(Box::new(entries))))
             }
             SubscriptionOp::TakeBack(letters) => self.take_back(id, sub?, letters),
-            SubscriptionOp::AckReturned(positions) => self.ack_returned(id, sub?, &positions),
+            SubscriptionOp::AwaitLetters => {
+                let sub = sub?;
+                self.subs.collect_all_acks(sub, &mut self.cx);
+                self.cx.dead_letters.await_copies(id, sub);
+                Ok(None)
+            }
+            SubscriptionOp::AckLetters(positions) => self.ack_letters(id, sub?, &positions),
             SubscriptionOp::Ack(acks) => self.apply_acks(id, sub.ok(), &acks),
             SubscriptionOp::FlushAcks => self.flush_acks(id, sub?),
             SubscriptionOp::LastPosition => {

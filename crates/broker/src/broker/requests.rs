@@ -316,10 +316,13 @@ impl Broker {
                         .expect("deletion waits for the write"),
                 };
                 let topic = topic.info().id;
-                self.create_subscription(
-                    topic,
-                    &NewSub::earliest(&letters.initial_subscription, subscription),
-                );
+                if let Some(claimant) = &letters.claimant {
+                    topics[topic].letters_of = Some(Box::new(claimant.clone()));
+                }
+                if let Some(key) = subscription {
+                    let new = NewSub::earliest(&letters.initial_subscription, key);
+                    self.create_subscription(topic, &new);
+                }
                 return self.append_letters(id, topic, letters);
             }
         }

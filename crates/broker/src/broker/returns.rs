@@ -1,9 +1,15 @@
 //! The steps that return dead letters once they are read: append them to their source, and ack them.
+//!
+//! A returned letter is for one subscription, but it lies in a topic that all of them read. So the others ack it
+//! in the commit that appends it. It also names its subscription, because a seek erases those acks.
 
 use pelton_storage::{Durability, Position};
 
 use super::Broker;
-use crate::api::{Letter, Reply, Request, RequestError, RequestId, Response, SubscriptionOp};
+use crate::api::{
+    Letter, RETURNED_TO_PROPERTY, Reply, Request, RequestError, RequestId, Response,
+    SubscriptionOp, push_property,
+};
 use crate::ids::SubId;
 
 impl Broker {
@@ -40,6 +46,8 @@ impl Broker {
             if let Some(remove_acked) = self.options.format.remove_acked {
                 remove_acked(&mut letter);
             }
+            let name = &subs[sub].info().name;
+            push_property(&mut letter.properties, RETURNED_TO_PROPERTY, name);
             match self
                 .topics
                 .append_letter(topic, (&letter, None, &stored), subs, cx)
@@ -64,7 +72,7 @@ impl Broker {
         (self.commits).await_entries(id, self.topics[topic].info(), Reply::Letters(count), cx)
     }
 
-    pub(super) fn ack_returned(
+    pub(super) fn ack_letters(
         &mut self,
         id: RequestId,
         sub: SubId,

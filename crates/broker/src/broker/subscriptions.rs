@@ -11,7 +11,7 @@ use crate::api::{
 };
 use crate::ids::{Port, SubId};
 use crate::metadata::Change;
-use crate::subscription::Start;
+use crate::subscription::{Cursor, Start};
 use crate::topic::NewSub;
 
 impl Broker {
@@ -117,7 +117,7 @@ impl Broker {
         let (topic, log) = (&self.topics[topic], &self.cx.log);
         let start = topic.initial_ordinal(initial, log);
         SubscriptionRecord {
-            starts_after: Start::durable_predecessor(log, topic.info().slot, start),
+            starts_after: Cursor::durable_predecessor(log, topic.info().slot, start),
             ..SubscriptionRecord::new(name, key)
         }
     }
@@ -322,13 +322,22 @@ impl Broker {
         Ok(reply)
     }
 
-    pub(super) fn seek(&mut self, id: RequestId, sub_id: SubId, to: &SeekTo) -> Response {
+    pub(super) fn seek(
+        &mut self,
+        id: RequestId,
+        sub_id: SubId,
+        to: &SeekTo,
+        is_rewind: bool,
+    ) -> Response {
         self.subs[sub_id].info().check_seekable(&self.cx)?;
         // Earlier acks must precede the seek in the log.
         self.subs.collect_all_acks(sub_id, &mut self.cx);
         self.record_acks();
         let (sub, cx) = (&mut self.subs[sub_id], &mut self.cx);
-        let start = Start::resolve(&cx.log, sub.info().topic.slot, to);
+        let mut start = Start::resolve(&cx.log, sub.info().topic.slot, to);
+        if is_rewind {
+            start = start.without_skipping(sub.cursor(), sub.seeks());
+        }
         let violations = sub.reset_consumers(&mut self.serials, cx);
         self.watchdog.count_permit_violations(violations);
         sub.reset_gaps(matches!(to, SeekTo::Start(InitialPosition::Earliest)), cx);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use pelton_storage::{Durability, Log, SubKey, TopicSlot};
 
 use crate::api::{
-    ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION, CONSUME_READER_PREFIX, NAME_BYTES_MAX, Policy,
-    RequestError, Resource, Subscribe, TopicId, TopicSummary,
+    ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION, CONSUME_READER_PREFIX, Policy, RequestError,
+    Resource, Subscribe, TopicId, TopicSummary, split_partition,
 };
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -33,12 +33,8 @@ impl TopicInfo {
     }
 
     /// Returns the partitioned topic's name and the partition number, if this is a partition.
-    ///
-    /// Unlike the shard, this accepts `-partition-01`, since the names of existing dead-letter
-    /// topics depend on it.
     pub(crate) fn partition(&self) -> Option<(&str, u32)> {
-        let (rest, number) = self.name.rsplit_once('-')?;
-        Some((rest.strip_suffix("-partition")?, number.parse().ok()?))
+        split_partition(&self.name)
     }
 
     pub(crate) fn summary(&self) -> TopicSummary {
@@ -151,19 +147,5 @@ impl SubInfo {
             cx.check_log()?;
         }
         Ok(())
-    }
-
-    /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
-    pub(super) fn dead_letter_topic(&self, policy: &Policy, original: &Policy) -> String {
-        if let Some(name) = policy.dead_letter_policy(original).topic {
-            return name;
-        }
-        let origin = &self.topic;
-        let parent = origin
-            .partition()
-            .map_or(&*origin.name, |(parent, _)| parent);
-        let name = format!("{parent}-{}", self.name.replace('/', "_"));
-        let fits = name.floor_char_boundary(NAME_BYTES_MAX - "-DLQ".len());
-        format!("{}-DLQ", &name[..fits])
     }
 }

@@ -47,7 +47,7 @@ use pelton_storage::{CursorState, Log, Position, TopicSlot};
 
 use self::compaction::Compacted;
 use self::continuous::Compactor;
-use self::cursor::Cursor;
+
 use self::cursor::pages::Estimates;
 use self::deliveries::{ALL, Deliveries, Exit};
 use self::dispatch::backpressure::Backpressure;
@@ -79,6 +79,7 @@ use crate::ids::{Port, SubId};
 use crate::selector::Selector;
 
 pub(crate) use continuous::Growth;
+pub(crate) use cursor::Cursor;
 pub(crate) use dispatch::Pass;
 pub(crate) use dispatch::lease::TokenSource;
 pub(crate) use info::{SubInfo, TopicInfo};

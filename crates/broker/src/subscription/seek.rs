@@ -4,10 +4,13 @@
 //! The cursor moves once the seek's record is as durable as the topic. Until then nothing is
 //! delivered or acked. If the log fails, the cursor stays and held entries are redelivered.
 
-use pelton_storage::{Log, Position, Ticket, TopicSlot};
 use std::num::NonZeroU64;
 
+use pelton_storage::{Log, Position, Ticket, TopicSlot};
+
 use super::Subscription;
+use super::cursor::Cursor;
+use super::cursor::moves::LaterAcks;
 use super::cursor::window::State;
 use super::deliveries::{ALL, Exit};
 use super::dispatch::chunks::Chunks;
@@ -27,8 +30,7 @@ const LOOK_BACK_ENTRIES_MAX: u64 = 65_536;
 #[derive(Debug)]
 pub(crate) struct Start {
     ordinal: u64,
-    /// The remaining messages, if the target is inside a batch.
-    part: Option<AckSet>,
+    acks: LaterAcks,
 }
 
 impl Start {
@@ -56,10 +58,23 @@ impl Start {
                 });
             }
         };
-        Start {
-            ordinal,
-            part: None,
-        }
+        Start::at(ordinal)
+    }
+
+    fn at(ordinal: u64) -> Self {
+        let acks = LaterAcks::default();
+        Start { ordinal, acks }
+    }
+
+    /// Returns the start of a rewind to here, which leaves the earlier entries of `cursor` acked or unacked.
+    pub(crate) fn without_skipping(self, cursor: &Cursor, seeks: &Seeks) -> Self {
+        let ordinal = (self.ordinal.min(cursor.window().floor())).min(seeks.lowest_target);
+        // A pending seek is about to erase the cursor's acks.
+        let acks = match seeks.is_pending() {
+            true => LaterAcks::default(),
+            false => cursor.acks_before(self.ordinal),
+        };
+        Start { ordinal, acks }
     }
 
     fn within(
@@ -69,34 +84,19 @@ impl Start {
         ack: impl FnOnce(&mut AckSet),
     ) -> Self {
         let Some(ordinal) = log.ordinal(slot, position) else {
-            let (ordinal, part) = (log.ordinal_after(slot, position), None);
-            return Start { ordinal, part };
+            return Start::at(log.ordinal_after(slot, position));
         };
         let messages = log.messages(slot, ordinal).unwrap_or(0);
         let mut set = AckSet::full(messages);
         ack(&mut set);
         match set.left() {
-            0 => Start {
-                ordinal: ordinal + 1,
-                part: None,
-            },
-            left => Start {
-                ordinal,
-                part: (left < messages).then_some(set),
-            },
+            0 => Start::at(ordinal + 1),
+            left if left == messages => Start::at(ordinal),
+            _ => {
+                let acks = LaterAcks::within(ordinal, set);
+                Start { ordinal, acks }
+            }
         }
-    }
-
-    /// Returns the last position before `ordinal` that a crash cannot reassign to another entry. Even
-    /// if a power cut loses a ready entry, those after the restart get a new ledger.
-    pub(crate) fn durable_predecessor(
-        log: &Log,
-        slot: TopicSlot,
-        ordinal: u64,
-    ) -> Option<(u64, u64)> {
-        let ordinal = ordinal.min(log.ready_end(slot));
-        let Position { ledger, entry } = log.position_before(slot, ordinal)?;
-        Some((ledger, entry))
     }
 }
 
@@ -239,7 +239,7 @@ impl Subscription {
         self.seeks.begin(start.ordinal(), cx.now.mono_ns);
         let (slot, key) = (self.info.topic.slot, self.info.key);
         self.cursor
-            .write_reset(start.ordinal, start.part.as_ref(), slot, key, &mut cx.log)
+            .write_reset(start.ordinal, &start.acks, slot, key, &mut cx.log)
     }
 
     pub(crate) fn end_seek(&mut self) {
@@ -249,7 +249,7 @@ impl Subscription {
     /// Moves the cursor, on a topic that has had `appended` messages.
     pub(crate) fn move_cursor(
         &mut self,
-        Start { ordinal, part }: Start,
+        Start { ordinal, acks }: Start,
         appended: u64,
         cx: &mut Ctx,
     ) {
@@ -274,7 +274,8 @@ impl Subscription {
         self.delayed.clear();
         self.per_entry.overtaken = None;
         self.lease_state.forget_left_behind();
-        self.cursor.reset(ordinal, part);
+        let skipped = self.cursor.skipped_by(ordinal, &acks, self.slot(), &cx.log);
+        self.cursor.reset(ordinal, &acks);
         if let Some(pool) = self.selector.keyed_pool_mut() {
             pool.queues.forget_delayed();
             pool.restart();
@@ -283,6 +284,7 @@ impl Subscription {
         self.per_entry.chunks = Chunks::default();
         self.reset_attempts(cx);
         self.missed = Missed::default();
+        self.missed.add(skipped);
         self.stats.on_seek(ordinal);
         self.samples.remove(&(0..u64::MAX));
         self.on_placed(appended, &mut cx.log);

@@ -36,8 +36,8 @@ use self::publishing::access::Access;
 use self::tail::slot::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
-    Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, SubscriptionSettings,
-    TopicRecord,
+    Effect, FoundTopic, InitialPosition, LetterSource, Now, Policy, RequestError,
+    SubscriptionSettings, TopicRecord,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::SubId;
@@ -66,6 +66,8 @@ pub(crate) struct Topic {
     /// The fields of the policy that the program has changed.
     overridden: BTreeSet<String>,
     is_partition: bool,
+    /// See [`TopicRecord::letters_of`].
+    pub(crate) letters_of: Option<Box<LetterSource>>,
     /// See [`TopicRecord::amendments`]. Failed writes and moves leave gaps in the numbers.
     amendments: u32,
     subs: Vec<SubId>,
@@ -128,6 +130,7 @@ impl Topic {
             has_own_policy: false,
             overridden: BTreeSet::new(),
             is_partition: false,
+            letters_of: None,
             amendments: 0,
             subs: Vec::new(),
             counts: Counts::default(),
@@ -233,6 +236,7 @@ impl Topic {
         }
         (self.overridden, self.is_partition) = (record.overridden_fields(), record.is_partition);
         self.amendments = record.amendments;
+        self.letters_of = record.letters_of.clone().map(Box::new);
         self.set_created(record.created_ms);
         self.names.restore(record, self.info.slot, &mut cx.log);
         self.access = Access::with_epoch(record.topic_epoch);
@@ -252,6 +256,7 @@ impl Topic {
             is_partition: self.is_partition,
             amendments: self.amendments,
             terminated: self.gate.terminated,
+            letters_of: self.letters_of.as_deref().cloned(),
             topic_epoch: self.access.epoch(),
             subscriptions: durable.map(Subscription::record).collect(),
             ..TopicRecord::new(&self.info.name, self.key, shard, self.info.durability)

@@ -1,11 +1,12 @@
-//! `pelton topics return-dead-letters`.
+//! The commands that list, return and discard dead letters, and that rewind.
 
 use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pelton::{DeadLetter, Engine, InitialPosition, Position, SubscriptionKind};
+use pelton::{DeadLetter, Engine, InitialPosition, Message, Position, SubscriptionKind};
 use pelton_testkit::{Request, Server, TIMEOUT, binary, wait_until};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::commands::{error, ok};
@@ -35,7 +36,7 @@ fn with_letters_from(source: &str) -> (TempDir, String) {
         .unwrap();
     let mut producer = topic.producer().open().unwrap();
     for job in ["a", "b", "c"] {
-        producer.send(job).unwrap();
+        producer.send_message(Message::new(job).key(job)).unwrap();
         worker.recv_timeout(TIMEOUT).unwrap().unwrap().reject();
     }
     wait_until(|| topic.subscriptions().unwrap()[0].backlog_messages == 0);
@@ -60,6 +61,53 @@ fn a_server_returns_some_dead_letters_or_all() {
     );
     let stats = server.get("/admin/v2/persistent/public/default/jobs/stats");
     assert_eq!(stats["subscriptions"]["s"]["msgBacklog"], 3);
+}
+
+/// Steers the subscription "s" of [`with_letters`] through its own name, with `run` for a command.
+fn steer(run: impl Fn(&str) -> String) {
+    let payloads = |command: &str| {
+        let all: Value = serde_json::from_str(&run(&format!("{command} --json"))).unwrap();
+        let all = all[0]["messages"].as_array().unwrap().iter();
+        String::from_iter(all.map(|it| it["payload"].as_str().unwrap()))
+    };
+    let letters = "peek jobs s --dead-letters";
+    assert_eq!(payloads(letters), "abc");
+    assert_eq!(payloads(&format!("{letters} --key b")), "b");
+    let first = run(&format!("{letters} --count 1"));
+    let next = first.split_once("add ").unwrap().1.trim();
+    assert_eq!(payloads(&format!("{letters} {next}")), "bc");
+    let settle = |verb, which| {
+        run(&format!(
+            "topics {verb}-dead-letters jobs --subscription s {which}"
+        ))
+    };
+    assert_eq!(settle("return", "--key b"), "returned 1 dead letter\n");
+    assert_eq!(settle("discard", "--all"), "discarded 2 dead letters\n");
+    assert_eq!(run(letters), "no dead letters\n");
+    assert_eq!(payloads("peek jobs s"), "b");
+    // The time is ahead of the waiting job, which a seek would drop.
+    run("subscriptions rewind jobs s 2200-01-01T00:00Z");
+    assert_eq!(payloads("peek jobs s"), "b");
+}
+
+#[test]
+fn a_server_steers_the_letters_of_a_subscription() {
+    let server = Server::start_in(with_letters().0, &[]);
+    steer(|command| ok(&server, command));
+    assert!(error(&server, "peek jobs typo --dead-letters", b"").contains("typo"));
+}
+
+#[test]
+fn a_running_program_steers_the_letters_of_a_subscription() {
+    let (dir, _) = with_letters();
+    let _engine = Engine::builder(dir.path()).control(true).open().unwrap();
+    steer(|line| {
+        let mut command = Command::new(binary());
+        let command = command.args(line.split(' ')).arg("--dir").arg(dir.path());
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    });
 }
 
 #[test]

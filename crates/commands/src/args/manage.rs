@@ -36,7 +36,7 @@ pub(crate) struct InspectTopic {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Peek {
-    /// The topic, such as jobs, or jobs-workers-DLQ for its dead letters
+    /// The topic, such as jobs
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) topic: String,
 
@@ -48,9 +48,21 @@ pub(crate) struct Peek {
     #[arg(long, short = 'n', value_name = "N", default_value_t = 10, value_parser = peek_count)]
     pub(crate) count: u32,
 
+    /// Show the dead letters that the subscription has given up
+    #[arg(long, requires = "subscription")]
+    pub(crate) dead_letters: bool,
+
     /// Show only this message, as explain and trace name it
     #[arg(long, value_name = "LEDGER:ENTRY", value_parser = peek_id)]
     pub(crate) id: Option<Position>,
+
+    /// Show only the messages with this key
+    #[arg(long, conflicts_with = "id")]
+    pub(crate) key: Option<String>,
+
+    /// Start at this message, as the previous page names it
+    #[arg(long, value_name = "LEDGER:ENTRY", value_parser = peek_id, conflicts_with = "id")]
+    pub(crate) from: Option<Position>,
 
     #[command(flatten)]
     pub(crate) common: Inspect,
@@ -104,7 +116,11 @@ pub(crate) enum TopicsCommand {
     /// Moves dead letters back to the subscriptions that gave them up
     ///
     /// With --dir, the program may be running or stopped.
-    ReturnDeadLetters(ReturnDeadLetters),
+    ReturnDeadLetters(SomeLetters),
+    /// Deletes dead letters
+    ///
+    /// With --dir, the program may be running or stopped.
+    DiscardDeadLetters(SomeLetters),
     /// Deletes a topic with its messages and subscriptions
     Delete {
         /// Disconnects its producers and consumers first
@@ -116,19 +132,23 @@ pub(crate) enum TopicsCommand {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct ReturnDeadLetters {
-    /// The dead-letter topic, such as jobs-workers-DLQ
+pub(crate) struct SomeLetters {
+    /// The topic of the jobs, or a dead-letter topic such as jobs-workers-DLQ
     pub(crate) topic: String,
 
-    /// Message ids in that topic, such as 3:17
-    #[arg(value_name = "ID", value_parser = position, required_unless_present = "all")]
+    /// Ids of letters, such as 3:17, as `peek --dead-letters` shows them
+    #[arg(value_name = "ID", value_parser = position, required_unless_present_any = ["all", "key"])]
     pub(crate) ids: Vec<Position>,
 
-    /// Returns every dead letter
+    /// Every dead letter
     #[arg(long, conflicts_with = "ids")]
     pub(crate) all: bool,
 
-    /// The subscription of the dead-letter topic that holds the letters
+    /// The dead letters with this key
+    #[arg(long, conflicts_with_all = ["ids", "all"])]
+    pub(crate) key: Option<String>,
+
+    /// The subscription that gave them up, or that of a dead-letter topic in which they wait
     #[arg(long, value_name = "NAME", default_value = "dlq", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) subscription: String,
 
@@ -139,7 +159,7 @@ pub(crate) struct ReturnDeadLetters {
 fn position(text: &str) -> Result<Position, String> {
     match SeekTarget::parse(text) {
         Ok(SeekTarget::Id(ledger, entry, None)) => Ok(Position { ledger, entry }),
-        _ => Err("expected LEDGER:ENTRY; a batch is returned whole".into()),
+        _ => Err("expected LEDGER:ENTRY; a batch counts as one letter".into()),
     }
 }
 
@@ -191,6 +211,17 @@ pub(crate) enum SubscriptionsCommand {
         on: OnSubscription,
         /// earliest, latest, a message id such as 3:17, a time such as 2024-03-01T12:00Z, or an age such
         /// as 10m
+        #[arg(value_parser = SeekTarget::parse)]
+        to: SeekTarget,
+    },
+    /// Delivers the messages from a time or an id on again. Unlike seek, it skips none
+    Rewind {
+        #[command(flatten)]
+        on: InspectTopic,
+        /// The subscription
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        subscription: String,
+        /// earliest, a message id such as 3:17, a time such as 2024-03-01T12:00Z, or an age such as 10m
         #[arg(value_parser = SeekTarget::parse)]
         to: SeekTarget,
     },

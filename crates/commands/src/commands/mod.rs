@@ -8,13 +8,13 @@ pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod explain;
 pub(crate) mod flow;
+mod letters;
 pub(crate) mod log;
 pub(crate) mod messages;
 pub(crate) mod peek;
 #[cfg(feature = "server")]
 mod placement;
 pub(crate) mod repair;
-mod returns;
 #[cfg(feature = "server")]
 pub(crate) mod serve;
 pub(crate) mod simulate;

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use jiff::Timestamp;
 use pelton_control::protocol::Request;
-use pelton_control::report::peek::{Backlog, Content, Message};
+use pelton_control::report::letters::Task;
+use pelton_control::report::peek::{Backlog, Content, Message, Query};
 use pelton_load::text::printable;
 use pelton_load::units;
 use serde_json::json;
@@ -18,17 +19,42 @@ const SHOWN_BYTES: usize = 400;
 
 pub(crate) fn run(args: &Peek) -> Result<(), CliError> {
     let source = Source::new(&args.common.source)?;
+    let query = Query {
+        count: args.count,
+        key: args.key.clone().map(String::into_bytes),
+        id: args.id,
+        from: args.from,
+    };
+    let requests =
+        match &args.subscription {
+            Some(name) if args.dead_letters => vec![Request::DeadLetters {
+                topic: args.topic.clone(),
+                subscription: name.clone(),
+                task: Task::Peek(query),
+            }],
+            only => Vec::from_iter(source.members(&args.topic)?.into_iter().map(|topic| {
+                Request::Peek {
+                    topic,
+                    subscription: only.clone(),
+                    query: query.clone(),
+                }
+            })),
+        };
+    if let (Some(_), [Request::Peek { topic, .. }, _, ..]) = (args.from, &requests[..]) {
+        return Err(CliError::Usage(format!(
+            "{} has partitions, and --from belongs to one; name it, such as {topic}",
+            args.topic
+        )));
+    }
     let mut all = Vec::new();
-    for topic in source.members(&args.topic)? {
-        all.extend(source.get::<Vec<Backlog>>(&Request::Peek {
-            topic,
-            subscription: args.subscription.clone(),
-            count: args.count,
-            id: args.id.map(|it| [it.ledger, it.entry]),
-        })?);
+    for request in &requests {
+        all.extend(source.get::<Vec<Backlog>>(request)?);
     }
     if args.common.json {
         return print(&json_line(json!(all)));
+    }
+    if args.dead_letters && all.iter().all(|it| it.messages.is_empty()) {
+        return print("no dead letters\n");
     }
     if all.is_empty() {
         return print("nothing waits: the topic has no subscription\n");
@@ -58,6 +84,7 @@ fn backlog_lines(backlog: &Backlog) -> impl Iterator<Item = String> {
         .into_iter()
         .chain(backlog.messages.iter().flat_map(message_lines))
         .chain(backlog.is_cut.then(|| cut.to_owned()))
+        .chain((backlog.next.iter()).map(|it| format!("  for the next page, add --from {it}")))
 }
 
 fn message_lines(message: &Message) -> Vec<String> {

@@ -3,9 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use pelton::Position;
 use pelton_client::{Admin, ClientError, Method, path_segment, topic_path};
 use pelton_control::Client;
-use pelton_control::protocol::Request;
+use pelton_control::letters::Fate;
+use pelton_control::protocol::{Past, Request};
+use pelton_control::report::letters::Task;
+use pelton_control::report::peek::Query;
 use pelton_wire::{TopicName, partition_name};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -85,6 +89,17 @@ fn call_server(admin: &Admin, request: &Request) -> Result<String, CliError> {
             .as_ref()
             .map_or_else(String::new, |it| format!("{start}={}", path_segment(it)))
     };
+    // The keys of the command line are text.
+    let key = |key: &Option<Vec<u8>>| key.as_deref().map(|it| String::from_utf8_lossy(it).into());
+    let peek_parameters = |query: &Query| {
+        let [id, from] = [query.id, query.from].map(|it| it.map(|it| it.to_string()));
+        let (count, key) = (query.count, parameter("&key", &key(&query.key)));
+        format!(
+            "?count={count}{key}{}{}",
+            parameter("&id", &id),
+            parameter("&from", &from)
+        )
+    };
     Ok(match request {
         Request::Overview { search, limit } => get(&format!(
             "/pelton/overview?limit={limit}&search={}",
@@ -110,15 +125,14 @@ fn call_server(admin: &Admin, request: &Request) -> Result<String, CliError> {
         Request::Peek {
             topic,
             subscription,
-            count,
-            id,
+            query,
         } => {
-            let id = parameter(
-                "&id",
-                &id.map(|[ledger, entry]| format!("{ledger}:{entry}")),
-            );
             let only = parameter("&subscription", subscription);
-            get(&format!("{}/peek?count={count}{only}{id}", path_of(topic)?))?
+            get(&format!(
+                "{}/peek{}{only}",
+                path_of(topic)?,
+                peek_parameters(query)
+            ))?
         }
         Request::Trace {
             topic,
@@ -133,18 +147,48 @@ fn call_server(admin: &Admin, request: &Request) -> Result<String, CliError> {
             get(&format!("/pelton/trace{query}"))?
         }
         Request::Backup { path } => post("/pelton/backup", &json!({ "path": path }).to_string())?,
-        Request::ReturnDeadLetters {
+        Request::DeadLetters {
             topic,
             subscription,
-            only,
+            task,
         } => {
-            let id = |[ledger, entry]: &[u64; 2]| json!({ "ledgerId": ledger, "entryId": entry });
-            let body = only
-                .as_ref()
-                .map(|ids| Value::from_iter(ids.iter().map(id)).to_string());
-            let name = path_segment(subscription);
-            let path = format!("{}/subscription/{name}/returnDeadLetters", path_of(topic)?);
-            post(&path, &body.unwrap_or_default())?
+            let path = subscription_path(topic, subscription)?;
+            match task {
+                Task::Peek(query) => get(&format!("{path}/deadLetters{}", peek_parameters(query)))?,
+                Task::Settle(it) => {
+                    let route = match it.fate {
+                        Fate::Return => "returnDeadLetters",
+                        Fate::Discard => "discardDeadLetters",
+                    };
+                    let ids = it
+                        .positions
+                        .as_ref()
+                        .map(|all| Value::from_iter(all.iter().map(id_of)));
+                    let body = ids.map_or_else(String::new, |it| it.to_string());
+                    post(
+                        &format!("{path}/{route}{}", parameter("?key", &key(&it.key))),
+                        &body,
+                    )?
+                }
+            }
+        }
+        Request::Rewind {
+            topic,
+            subscription,
+            to,
+        } => {
+            let (time, body) = match to {
+                Past::Earliest => (
+                    String::new(),
+                    json!({ "ledgerId": -1, "entryId": -1 }).to_string(),
+                ),
+                Past::At(position) => (String::new(), id_of(position).to_string()),
+                Past::Since(unix_ms) => (format!("/{unix_ms}"), String::new()),
+            };
+            post(
+                &format!("{}/rewind{time}", subscription_path(topic, subscription)?),
+                &body,
+            )?
         }
     })
 }
@@ -156,6 +200,18 @@ fn parse_topic(name: &str) -> Result<Topic, CliError> {
 
 fn path_of(topic: &str) -> Result<String, CliError> {
     Ok(topic_path(&parse_topic(topic)?.name()))
+}
+
+fn subscription_path(topic: &str, name: &str) -> Result<String, CliError> {
+    Ok(format!(
+        "{}/subscription/{}",
+        path_of(topic)?,
+        path_segment(name)
+    ))
+}
+
+fn id_of(position: &Position) -> Value {
+    json!({ "ledgerId": position.ledger, "entryId": position.entry })
 }
 
 fn explain_error(error: ClientError) -> CliError {

@@ -1,9 +1,11 @@
 //! `pelton subscriptions`: lists, creates, moves and deletes subscriptions.
 
+use std::time::Duration;
+
 use pelton::Position;
 use pelton::threading::Clock;
 use pelton_client::{Admin, ClientError, Method, path_segment, topic_path};
-use pelton_control::protocol::Request;
+use pelton_control::protocol::{Past, Request};
 use pelton_wire::{TopicName, partition_name};
 use serde_json::{Value, json};
 
@@ -83,12 +85,36 @@ impl Change {
                 }
             }
             SeekTarget::UnixMs(unix_ms) => seek(format!("/{unix_ms}"), Scope::EachPartition),
-            SeekTarget::Age(age) => {
-                let unix_ms = u128::from(Clock::new().wall_ms()).saturating_sub(age.as_millis());
-                seek(format!("/{unix_ms}"), Scope::EachPartition)
-            }
+            SeekTarget::Age(age) => seek(format!("/{}", unix_ms_before(age)), Scope::EachPartition),
         }
     }
+}
+
+fn unix_ms_before(age: Duration) -> u64 {
+    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+    Clock::new().wall_ms().saturating_sub(age_ms)
+}
+
+fn rewind(on: &InspectTopic, name: &str, to: SeekTarget) -> Result<(), CliError> {
+    let to = match to {
+        SeekTarget::Start(Start::Earliest) => Past::Earliest,
+        SeekTarget::Id(ledger, entry, None) => Past::At(Position { ledger, entry }),
+        SeekTarget::UnixMs(unix_ms) => Past::Since(unix_ms.unsigned_abs()),
+        SeekTarget::Age(age) => Past::Since(unix_ms_before(age)),
+        SeekTarget::Start(Start::Latest) | SeekTarget::Id(.., Some(_)) => {
+            let why = "a rewind goes to earliest, LEDGER:ENTRY, a time or an age";
+            return Err(CliError::Usage(why.into()));
+        }
+    };
+    let (topic, subscription) = (on.topic.clone(), name.to_owned());
+    Source::new(&on.common.source)?.call(&Request::Rewind {
+        topic,
+        subscription,
+        to,
+    })?;
+    let json = json!({ "topic": on.topic, "rewound": name });
+    let sentence = format!("rewound subscription {name} of {}", on.topic);
+    print_done(on.common.json, &sentence, &json)
 }
 
 pub(crate) fn run(command: &SubscriptionsCommand) -> Result<(), CliError> {
@@ -107,6 +133,11 @@ pub(crate) fn run(command: &SubscriptionsCommand) -> Result<(), CliError> {
                 Scope::Topic,
             ),
         ),
+        SubscriptionsCommand::Rewind {
+            on,
+            subscription,
+            to,
+        } => rewind(on, subscription, *to),
         SubscriptionsCommand::Skip { on, count } => apply(on, &Change::skip(*count)),
         SubscriptionsCommand::Seek { on, to } => apply(on, &Change::seek(*to)),
     }

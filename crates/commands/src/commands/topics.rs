@@ -1,6 +1,7 @@
 //! `pelton topics`: lists, inspects, creates and deletes topics.
 
 use pelton_client::{Method, topic_path};
+use pelton_control::letters::Fate;
 use pelton_control::protocol::Request;
 use pelton_load::text::printable;
 use pelton_load::units;
@@ -15,7 +16,8 @@ use crate::outcome::{CliError, json_line, print};
 pub(crate) fn run(command: &TopicsCommand) -> Result<(), CliError> {
     match command {
         TopicsCommand::List { namespace, common } => list(namespace, common),
-        TopicsCommand::ReturnDeadLetters(args) => super::returns::run(args),
+        TopicsCommand::ReturnDeadLetters(args) => super::letters::run(args, Fate::Return),
+        TopicsCommand::DiscardDeadLetters(args) => super::letters::run(args, Fate::Discard),
         TopicsCommand::Stats(on) => stats(on),
         TopicsCommand::Create { partitions, on } => {
             let admin = on.common.admin.client()?;

@@ -6,7 +6,9 @@ use std::rc::Rc;
 
 use pelton_ordered::{CompactSort, OrderedMap};
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, SubscriptionStats, TopicStats};
+use pelton_shard::broker::{
+    COMPACTION_SUBSCRIPTION, SubscriptionStats, TopicStats, is_named_for_letters,
+};
 use pelton_shard::metrics::Counter;
 use pelton_shard::{STUCK_NS, ShardStats};
 
@@ -85,9 +87,11 @@ impl Snapshots {
                 Some(_) => 0,
                 None => quiet_ns(sub, now_unix_ms),
             };
-            // The backlog of the compacted view is meant to stay.
-            let is_view = sub.name == COMPACTION_SUBSCRIPTION && sub.consumers.is_empty();
-            let is_due = !is_view && sub.backlog_entries > sub.delayed_entries;
+            // The compacted view is meant to stay, and so are dead letters until somebody looks at them.
+            let is_store = sub.consumers.is_empty()
+                && (sub.name == COMPACTION_SUBSCRIPTION
+                    || is_named_for_letters(&topic.name, &sub.name));
+            let is_due = !is_store && sub.backlog_entries > sub.delayed_entries;
             SubscriptionCounts {
                 name: sub.name.clone(),
                 delivered: sub.delivered_messages,
@@ -258,8 +262,9 @@ mod tests {
     }
 
     #[test]
-    fn the_compacted_view_is_not_stuck() {
+    fn the_compacted_view_and_dead_letters_are_not_stuck() {
         let named = |name: &str| stuck_at(|_, sub| sub.name = name.to_owned()).len();
+        assert_eq!(named("dlq"), 0);
         assert_eq!([named("s"), named(COMPACTION_SUBSCRIPTION)], [9, 0]);
     }
 

@@ -1,6 +1,7 @@
 //! The reports that the admin API and the control socket both give, and that the commands print.
 
 pub mod explain;
+pub mod letters;
 pub mod overview;
 pub mod peek;
 pub mod stats;

@@ -5,16 +5,29 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pelton_ordered::OrderedMap;
+use pelton_shard::Caller;
 use pelton_shard::ShardCall;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION};
-use pelton_shard::returns::Caller;
+use pelton_shard::broker::{ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION, LetterSource};
 use serde::{Deserialize, Serialize};
 
 use crate::backlog::{Jobs, Origin, PageReader, PageStart, PeekedMessage};
 
 /// The most messages that are shown of one subscription.
 pub const COUNT_MAX: u32 = 1_000;
+
+/// The messages that a report has of each subscription.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Query {
+    /// The most that it has.
+    pub count: u32,
+    /// The key of all of them.
+    pub key: Option<Vec<u8>>,
+    /// The position of the only entry.
+    pub id: Option<Position>,
+    /// The first position to consider.
+    pub from: Option<Position>,
+}
 
 /// The start of a subscription's backlog.
 #[derive(Debug, Serialize, Deserialize)]
@@ -111,9 +124,21 @@ pub async fn backlogs<C: Caller>(
     caller: &C,
     topic: &str,
     only: Option<&str>,
-    (jobs, from): (Jobs<'_>, Option<Position>),
-    count: u32,
+    query: &Query,
 ) -> Result<Vec<Backlog>, C::Error> {
+    backlogs_from(caller, topic, only, query, None).await
+}
+
+/// Like [`backlogs`]. With a `source`, it has only the dead letters of that.
+pub(super) async fn backlogs_from<C: Caller>(
+    caller: &C,
+    topic: &str,
+    only: Option<&str>,
+    query: &Query,
+    source: Option<LetterSource>,
+) -> Result<Vec<Backlog>, C::Error> {
+    let jobs = (query.id.map(Jobs::At)).or(query.key.as_deref().map(Jobs::Key));
+    let (jobs, from, count) = (jobs.unwrap_or(Jobs::All), query.from, query.count);
     let id = caller
         .call(topic, ShardCall::find_topic(topic.to_owned()))
         .await?
@@ -133,6 +158,7 @@ pub async fn backlogs<C: Caller>(
     }
     let count = count.min(COUNT_MAX);
     let (mut reader, mut all) = (PageReader::new(count as usize), Vec::new());
+    reader.source = source;
     for (subscription, backlog_messages) in sizes {
         let start = PageStart {
             position: from,

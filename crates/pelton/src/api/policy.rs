@@ -42,7 +42,7 @@
 //! is copied to the topic `<topic>-<subscription>-DLQ`, unless [`Policy::dead_letter`] names another. The copy's
 //! [`Entry::properties`] record its origin and the reason. The original is acknowledged once the copy
 //! is durable, so a crash can duplicate a dead letter but cannot lose it.
-//! [`Topic::return_dead_letters`] moves dead letters back to their source.
+//! [`Topic::peek_dead_letters`] lists them, and [`Topic::return_dead_letters`] moves them back to their source.
 //!
 //! Without that policy, a non-durable or lossy subscription drops such an entry, and counts it in
 //! [`rejected_messages`](SubscriptionStats::rejected_messages). So does a non-persistent topic.
@@ -51,7 +51,7 @@
 #[cfg(doc)]
 use crate::*;
 
-pub use crate::topic::Letters;
+pub use pelton_control::letters::Letters;
 
 #[doc(inline)]
 pub use pelton_shard::broker::flow::DispatchRate;

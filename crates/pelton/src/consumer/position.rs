@@ -41,6 +41,14 @@ impl<'a> Cursor<'a> {
     }
 
     pub(crate) fn seek(&self, to: SeekTo) -> Pending<Result<(), Error>> {
+        self.move_by(SubscriptionOp::SeekExactly, to)
+    }
+
+    pub(crate) fn rewind(&self, to: InitialPosition) -> Pending<Result<(), Error>> {
+        self.move_by(SubscriptionOp::Rewind, to.into())
+    }
+
+    fn move_by(&self, op: fn(SeekTo) -> SubscriptionOp, to: SeekTo) -> Pending<Result<(), Error>> {
         let suits_all = matches!(&to, SeekTo::Start(it) if !is_of_one_partition(it));
         if !suits_all && let Err(error) = self.topic.only("a seek to a position") {
             return Pending::ready(Err(error));
@@ -48,8 +56,7 @@ impl<'a> Cursor<'a> {
         let name = self.subscription.to_owned();
         self.topic.begin_each(move |it| {
             let action = Action::Cursor(it.name.clone(), name.clone());
-            let request =
-                Request::Subscription(it.id, name.clone(), SubscriptionOp::SeekExactly(to.clone()));
+            let request = Request::Subscription(it.id, name.clone(), op(to.clone()));
             it.command(request, move |failure| action.failed(failure))
         })
     }

@@ -29,7 +29,8 @@ pub(crate) enum Action {
     Delete(&'static str, String),
     OpenProducer(String),
     Forward(String),
-    ReturnLetters(String),
+    /// With a verb such as "returning", and the topic.
+    Letters(&'static str, String),
     Move(String),
     Subscribe(String, String),
     Cursor(String, String),
@@ -57,7 +58,7 @@ impl fmt::Display for Action {
             Delete(what, name) => write!(f, "deleting {what} {name:?}"),
             OpenProducer(topic) => write!(f, "opening a producer on {topic:?}"),
             Forward(topic) => write!(f, "forwarding to {topic:?}"),
-            ReturnLetters(topic) => write!(f, "returning the dead letters of topic {topic:?}"),
+            Letters(verb, topic) => write!(f, "{verb} the dead letters of topic {topic:?}"),
             Move(topic) => write!(f, "moving topic {topic:?}"),
             Subscribe(topic, name) => write!(f, "subscribing {name:?} to {topic:?}"),
             Cursor(topic, name) => write!(f, "accessing the cursor of {name:?} on {topic:?}"),
@@ -227,7 +228,7 @@ impl Action {
             Cursor(..) => "not found; subscribe first",
             Pause(_) => "not found; check the names",
             SetRate(_) => "not found; check the names, or subscribe first",
-            ReturnLetters(_) => return self.error(Kind::NotFound, cause),
+            Letters(..) => return self.error(Kind::NotFound, cause),
             _ => return self.error(Kind::Refused, cause),
         };
         self.error(Kind::NotFound, why)

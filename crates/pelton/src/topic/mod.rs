@@ -3,10 +3,10 @@
 mod builder;
 mod cancel;
 mod compaction;
+mod letters;
 mod peek;
 mod policy;
 mod reserve;
-mod returns;
 mod subscriptions;
 
 use std::sync::Arc;
@@ -24,7 +24,6 @@ use crate::producer::{Forwarder, ProducerBuilder, SenderBuilder};
 use crate::{DispatchRate, Durability, InitialPosition, SeekTo};
 
 pub use builder::TopicBuilder;
-pub use returns::Letters;
 
 /// A handle to a topic: an ordered log of entries, and its subscriptions.
 ///
@@ -210,7 +209,8 @@ impl Topic {
     ///
     /// The target is an [`InitialPosition`] or a place within a batch ([`SeekTo`]). Seeking by time
     /// finds the first matching entry in log order. Only entries that the topic still retains can
-    /// be replayed.
+    /// be replayed. Unacked messages before the target are dropped, and count as
+    /// [missed](crate::ReceivedMessage::missed); [`Topic::rewind`] keeps them.
     ///
     /// Consumers and handlers stay attached. Their queued entries are discarded, acks of earlier
     /// deliveries are ignored, and permits and redelivery counts are reset. A consumer with manual
@@ -251,6 +251,27 @@ impl Topic {
         to: impl Into<SeekTo>,
     ) -> Pending<Result<(), Error>> {
         Cursor::new(self.all.clone(), subscription).seek(to.into())
+    }
+
+    /// Delivers a subscription's messages from a time or a position on again. Unlike [`Topic::seek`], it
+    /// drops nothing: earlier messages stay unacked or acked, as they were. Blocks until that is durable.
+    ///
+    /// Everything else is as after a seek, so all unacked messages start again without attempts.
+    ///
+    /// # Errors
+    /// Those of [`Topic::seek`]. It fails with [`Gap`](crate::error::ErrorKind::Gap) if the topic has not kept
+    /// the messages, so give it a [retention](crate::Policy::retention).
+    pub fn rewind(&self, subscription: &str, to: InitialPosition) -> Result<(), Error> {
+        Cursor::new(self.all.clone(), subscription).wait(|it| it.rewind(to))
+    }
+
+    /// The non-blocking form of [`Topic::rewind`].
+    pub fn begin_rewind(
+        &self,
+        subscription: &str,
+        to: InitialPosition,
+    ) -> Pending<Result<(), Error>> {
+        Cursor::new(self.all.clone(), subscription).rewind(to)
     }
 
     /// Returns the topic's last position and a subscription's progress. Blocks for the shard's

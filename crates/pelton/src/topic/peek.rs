@@ -66,12 +66,8 @@ impl Topic {
         let jobs = self.own(jobs);
         Pending::of_future(all.wait_policy(), async move {
             let action = |topic: &str| Action::Cursor(topic.to_owned(), name.clone());
-            if count == 0 {
-                let why = "a page needs a count of at least 1";
-                return Err(action(all.name()).error(ErrorKind::Invalid, why));
-            }
-            let (jobs, mut reader, mut start) =
-                (jobs?, PageReader::new(count), from.unwrap_or_default());
+            let mut reader = page_reader(count, &action(all.name()))?;
+            let (jobs, mut start) = (jobs?, from.unwrap_or_default());
             while reader.page.next.is_none()
                 && let Some(it) = all.get(start.partition).await
             {
@@ -85,14 +81,17 @@ impl Topic {
 
     /// Copies `jobs` for a request. Fails for a position if the topic has several partitions.
     pub(super) fn own(&self, jobs: Jobs<'_>) -> Result<OwnedJobs, Error> {
-        Ok(match jobs {
-            Jobs::Key(key) => OwnedJobs::Key(key.to_vec()),
-            Jobs::All => OwnedJobs::Other(Jobs::All),
-            Jobs::At(position) => {
-                self.all.only("a position")?;
-                OwnedJobs::Other(Jobs::At(position))
-            }
-        })
+        if let Jobs::At(_) = jobs {
+            self.all.only("a position")?;
+        }
+        Ok(jobs.into())
+    }
+}
+
+pub(super) fn page_reader(count: usize, action: &Action) -> Result<PageReader, Error> {
+    match count {
+        0 => Err(action.error(ErrorKind::Invalid, "a page needs a count of at least 1")),
+        _ => Ok(PageReader::new(count)),
     }
 }
 
@@ -100,6 +99,16 @@ impl Topic {
 pub(super) enum OwnedJobs {
     Key(Vec<u8>),
     Other(Jobs<'static>),
+}
+
+impl From<Jobs<'_>> for OwnedJobs {
+    fn from(jobs: Jobs<'_>) -> OwnedJobs {
+        match jobs {
+            Jobs::Key(key) => OwnedJobs::Key(key.to_vec()),
+            Jobs::All => OwnedJobs::Other(Jobs::All),
+            Jobs::At(position) => OwnedJobs::Other(Jobs::At(position)),
+        }
+    }
 }
 
 impl OwnedJobs {

@@ -16,6 +16,7 @@ mod failed;
 #[path = "../../../../tests/first_message.rs"]
 mod first_message;
 mod fixture;
+mod letters_by_source;
 mod lossy;
 mod lowered_limits;
 #[path = "../../../../tests/mappable.rs"]
@@ -92,6 +93,7 @@ mod producers;
 mod rates;
 mod redelivery;
 mod reopening;
+mod replays;
 mod requests;
 mod reserves;
 mod retention;

@@ -133,8 +133,9 @@ fn letters_return_with_fresh_attempts_to_their_own_subscription() {
         let (mut worker, topic) = (fixture.join(Shared, |it| it), fixture.topic.clone());
         let jobs = fixture.take(&mut worker);
         assert_eq!(letters(&jobs), "bacde");
-        for job in jobs.iter().map(Delivery::entry) {
-            assert_eq!((job.redelivery_count(), job.properties().count()), (0, 0));
+        for job in jobs[..3].iter().map(Delivery::entry) {
+            assert_eq!(job.redelivery_count(), 0);
+            assert!(job.properties().eq([("PELTON_RETURNED_TO", "s")]));
         }
         assert_eq!(backlog(&mut fixture, &topic, "other"), "abcde");
     }
@@ -179,12 +180,15 @@ fn a_power_cut_at_any_time_loses_no_letter() {
 fn a_letter_that_cannot_return_stays_and_the_error_says_why() {
     let (mut fixture, dead) = with_letters(Synced);
     let topic = fixture.topic.clone();
+    let (plain, sender) = fixture.destination("plain-DLQ", Synced);
+    let sent = sender.send("no letter").unwrap();
+    fixture.driver.run_until(sent).unwrap();
     let mut refusal = |topic: &Topic, name| {
         let call = topic.begin_return_dead_letters(name, Letters::All);
         fixture.driver.run_until(call).unwrap_err().to_string()
     };
     assert!(refusal(&dead, "typo").contains("typo"));
-    assert!(refusal(&topic, "other").contains("no source"));
+    assert!(refusal(&plain, "s").contains("no source"));
     let _terminate = topic.begin_terminate();
     let text = refusal(&dead, "dlq");
     assert!(

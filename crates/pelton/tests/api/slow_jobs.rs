@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pelton::consumers::Jobs;
 use pelton::diagnostics::Why;
 use pelton::stats::Stage;
 use pelton::threading::Clock;
 use pelton::{Delivery, Durability, Engine, Message, SubscriptionKind};
-use pelton_control::report::peek::backlogs;
+use pelton_control::report::peek::{Query, backlogs};
 
 use crate::fixture::Fixture;
 
@@ -206,9 +205,14 @@ fn peek_and_the_series_follow_a_job_from_its_delay_to_its_dead_letter() {
     // The seconds at which the job has started and is due.
     let peek = |f: &mut Fixture| {
         let target = f.engine.control_target();
+        let query = Query {
+            count: 10,
+            id: Some(id),
+            ..Query::default()
+        };
         let all = f
             .driver
-            .run_until(backlogs(&target, "t", None, (Jobs::At(id), None), 10))
+            .run_until(backlogs(&target, "t", None, &query))
             .unwrap();
         let times = all[0]
             .messages

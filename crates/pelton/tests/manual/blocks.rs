@@ -193,23 +193,19 @@ jobs.cancel("workers", position)?;
 }
 
 ("docs/embedding/RECIPES.md", 5) => {
-let dead = engine.topic("jobs-workers-DLQ").open()?;
-dead.create_subscription("dlq", InitialPosition::Earliest)?;
-let mut reader = dead.reader(InitialPosition::Earliest).open()?;
-while reader.has_message_available()? {
-    let letter = reader.read()?;
-    let error = letter.entry().properties().get("PELTON_ERROR");
-    for job in letter.messages() {
-        show(job.payload, error.unwrap_or("unknown"));
-    }
+let page = jobs.peek_dead_letters("workers", Jobs::All, None, 100)?;
+for letter in &page.messages {
+    let error = letter.dead_letter.as_ref().and_then(|it| it.error.as_deref());
+    show(&letter.payload, error.unwrap_or("unknown"));
 }
 }
 
 ("docs/embedding/RECIPES.md", 6) => {
-let returned = dead.return_dead_letters("dlq", Letters::All)?;
+let returned = jobs.return_dead_letters("workers", Letters::All)?;
 }
 
 ("docs/embedding/RECIPES.md", 7) => {
+let dead = engine.topic("jobs-workers-DLQ").open()?;
 dead.update_policy(|policy| {
     policy.backlog_quota.limit_size = 4 << 20;
     policy.backlog_quota.policy = BacklogPolicy::ConsumerBacklogEviction;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use pelton::consumers::Jobs;
 use pelton::error::{RecvError, StageError};
 use pelton::policy::{BacklogPolicy, DispatchRate, Letters};
 use pelton::workers::{JobError, Stop};
@@ -158,9 +159,6 @@ fn failing_job(engine: &Engine) -> Outcome<Position> {
         }
         Err("no such mailbox")
     })?;
-    // Each call waits for the shard. The job leaves the backlog once its letter is stored.
-    while backlog(&jobs)? > 0 {}
-
     expect_and_return_letters(engine, &["mail ann: no such mailbox"])?;
     assert_eq!(backlog(&jobs)?, 1);
     expect_and_return_letters(engine, &[])?;
@@ -171,21 +169,18 @@ fn failing_job(engine: &Engine) -> Outcome<Position> {
 fn expect_and_return_letters(engine: &Engine, expected: &[&str]) -> Outcome {
     let mut shown = Vec::new();
     let mut show = |job: &[u8], error: &str| shown.push(format!("{}: {error}", job.escape_ascii()));
-    let dead = engine.topic("jobs-workers-DLQ").open()?;
-    dead.create_subscription("dlq", InitialPosition::Earliest)?;
-    let mut reader = dead.reader(InitialPosition::Earliest).open()?;
-    while reader.has_message_available()? {
-        let letter = reader.read()?;
-        let error = letter.entry().properties().get("PELTON_ERROR");
-        for job in letter.messages() {
-            show(job.payload, error.unwrap_or("unknown"));
-        }
+    let jobs = engine.topic("jobs").open()?;
+    let page = jobs.peek_dead_letters("workers", Jobs::All, None, 100)?;
+    for letter in &page.messages {
+        let error = letter.dead_letter.as_ref().and_then(|it| it.error.as_deref());
+        show(&letter.payload, error.unwrap_or("unknown"));
     }
     assert_eq!(shown, expected);
 
-    let returned = dead.return_dead_letters("dlq", Letters::All)?;
+    let returned = jobs.return_dead_letters("workers", Letters::All)?;
     assert_eq!(returned, expected.len() as u64);
 
+    let dead = engine.topic("jobs-workers-DLQ").open()?;
     dead.update_policy(|policy| {
         policy.backlog_quota.limit_size = 4 << 20;
         policy.backlog_quota.policy = BacklogPolicy::ConsumerBacklogEviction;

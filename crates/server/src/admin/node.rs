@@ -18,6 +18,7 @@ use super::context::Context;
 use super::detail::MetricsDetail;
 use super::handlers::namespaces;
 use super::handlers::settings::schemas;
+use super::handlers::subscriptions::letters;
 use super::hosted::{Hosted, ShardServers};
 use super::request::Request;
 use super::response::{HttpError, Result};
@@ -189,6 +190,7 @@ impl Node {
                 restricted_to,
                 ..
             } => (query.as_str(), restricted_to.clone()),
+            Call::Letters { restricted_to, .. } => ("", restricted_to.clone()),
             _ => ("", None),
         };
         let cx = self
@@ -282,12 +284,12 @@ impl Node {
                 }
                 let letter = letter.decode().ok_or_else(invalid)?.into();
                 let request = broker::Request::Shard(broker::ShardOp::DeadLetter(letter));
-                json!(
-                    call(&shared.handles[0], request)
-                        .await
-                        .map(drop)
-                        .map_err(failed)?
-                )
+                let reply = call(&shared.handles[0], request).await.map_err(failed)?;
+                json!(matches!(reply, broker::Reply::Letters(0)).then_some(0))
+            }
+            Call::Letters { store, task, .. } => {
+                let result = letters::run_here(&cx, &store, task).await;
+                json!(result.map_err(HttpError::into_parts))
             }
             Call::Namespace { name, change, .. } => {
                 json!(

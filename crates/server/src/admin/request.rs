@@ -17,7 +17,7 @@ use crate::catalog::PolicyField;
 /// The parameters that some route reads, other than the names of policies.
 const PARAMETERS: &str = "applied backlogQuotaMap backlogQuotaType bundle checkAllowAutoCreation count \
     deleteSchema detail exact excludeConsumers excludePublishers exposeConsumerLevelMetricsInPrometheus \
-    exposeTopicLevelMetricsInPrometheus force getEarliestTimeInBacklog id initialPosition isGlobal key limit \
+    exposeTopicLevelMetricsInPrometheus force from getEarliestTimeInBacklog id initialPosition isGlobal key limit \
     listenerName messagePosition mode node perPartition replicated search splitCounts \
     subscription topic";
 

@@ -3,6 +3,7 @@
 //! To add a route, add a match arm here. Policies need none: their routes come from
 //! [`POLICY_FIELDS`](crate::catalog::POLICY_FIELDS).
 
+use pelton_control::letters::Fate;
 use pelton_wire::Domain;
 
 use super::access::Access;
@@ -11,7 +12,7 @@ use super::handlers::cluster::{ownership, placement};
 use super::handlers::monitoring::{explain, health, metrics, overview, reports, stats, trace};
 use super::handlers::settings::policies::Scope;
 use super::handlers::settings::{permissions, policies, properties, rates, schemas};
-use super::handlers::subscriptions::{backlog, returns, subscription_properties};
+use super::handlers::subscriptions::{backlog, letters, subscription_properties};
 use super::handlers::topics::{compaction, delete, partitions};
 use super::handlers::{
     backup, cluster, messages, namespaces, subscriptions, tenants, topics, unsupported,
@@ -314,12 +315,24 @@ fn subscription<'a>(
             .put(on(sub, subscription_properties::replace)),
         ["pause"] => route.post(on(sub, |it| subscriptions::set_paused(it, true))),
         ["resume"] => route.post(on(sub, |it| subscriptions::set_paused(it, false))),
-        ["returnDeadLetters"] => route.post(on(single, returns::dead_letters)).untimed(),
+        ["deadLetters"] => route.get(on(sub, letters::peek)),
+        ["returnDeadLetters"] => route
+            .post(on(sub, |it| letters::settle(it, Fate::Return)))
+            .untimed(),
+        ["discardDeadLetters"] => route
+            .post(on(sub, |it| letters::settle(it, Fate::Discard)))
+            .untimed(),
         ["skip_all"] => route.post(on(sub, subscriptions::skip_all)),
         ["skip", count] => route.post(on(sub, move |it| subscriptions::skip(it, count))),
         ["expireMessages", age] => route.post(on(sub, move |it| subscriptions::expire(it, age))),
-        ["resetcursor"] => route.post(on(sub, |it| subscriptions::seek(it, None))),
-        ["resetcursor", time] => route.post(on(sub, move |it| subscriptions::seek(it, Some(time)))),
+        ["resetcursor"] => route.post(on(sub, |it| subscriptions::seek(it, None, false))),
+        ["resetcursor", time] => route.post(on(sub, move |it| {
+            subscriptions::seek(it, Some(time), false)
+        })),
+        ["rewind"] => route.post(on(sub, |it| subscriptions::seek(it, None, true))),
+        ["rewind", time] => {
+            route.post(on(sub, move |it| subscriptions::seek(it, Some(time), true)))
+        }
         _ => route.fail(unknown(path)),
     }
 }

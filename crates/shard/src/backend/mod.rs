@@ -63,7 +63,7 @@ pub(crate) enum BackendDone {
     /// Another engine has answered [`Backend::send_letter`].
     Letter {
         token: u64,
-        stored: Result<(), String>,
+        stored: Result<usize, String>,
     },
 }
 

@@ -81,7 +81,7 @@ impl Shard {
             }
             BackendDone::Meta(done) => Event::Meta(done),
             BackendDone::Letter { token, stored } => {
-                return self.on_letter_reply(token, stored.map(|()| 1), now);
+                return self.on_letter_reply(token, stored, now);
             }
         };
         let _ = self.broker.handle(event, now);

@@ -42,6 +42,8 @@ pub enum SubscriptionOp {
     Seek(SeekTo),
     /// Like [`SubscriptionOp::Seek`], but is refused if there is a gap after the target.
     SeekExactly(SeekTo),
+    /// Like [`SubscriptionOp::SeekExactly`], but the entries before the target stay acked or unacked.
+    Rewind(SeekTo),
     /// Acks up to 10,000 of the oldest entries, even if consumers hold them.
     Skip(SkipTo),
     /// Like [`SubscriptionOp::Skip`], but counts the messages as expired.
@@ -74,8 +76,11 @@ pub enum SubscriptionOp {
     /// with [`crate::Reply::Letters`] once they are synced or in a memory topic, or fails if it took none.
     /// If the log has no room for the first, the request waits for that.
     TakeBack(Vec<Letter>),
-    /// Acks dead letters that their source has taken back. Replies once that is as durable as the topic.
-    AckReturned(Vec<Position>),
+    /// Replies once each entry that the subscription has given up so far is in its dead-letter topic, or has
+    /// failed to get there.
+    AwaitLetters,
+    /// Acks dead letters that are returned or discarded. Replies once that is as durable as the topic.
+    AckLetters(Vec<Position>),
     /// Applies and flushes acks from a consumer that may have closed. Fails if any is invalid.
     Ack(Acks),
     /// Like [`crate::ConsumerOp::FlushAcks`], for a subscription that need not have a consumer.
@@ -110,7 +115,7 @@ impl SubscriptionOp {
             }
             Self::CancelSubscribe(_) => Handling::changes(Needs::OwnLeases).behind(Fence::Fenced),
             Self::Delete => changes.behind(Fence::Data),
-            Self::Seek(to) | Self::SeekExactly(to) => {
+            Self::Seek(to) | Self::SeekExactly(to) | Self::Rewind(to) => {
                 changes.behind(Fence::Data).looks_up(Lookup::Seek(to))
             }
             Self::Skip(to) | Self::Expire(to) => changes.looks_up(skip(*to, None)),
@@ -127,7 +132,8 @@ impl SubscriptionOp {
                     key_hash,
                 }),
             Self::TakeBack(_) => Handling::ordered(Needs::Closed),
-            Self::AckReturned(_) => Handling::ordered(Needs::NoLeases),
+            Self::AwaitLetters => reads.behind(Fence::Data),
+            Self::AckLetters(_) => Handling::ordered(Needs::NoLeases),
             Self::Ack(acks) => Handling::immediate(Needs::NoLeases)
                 .behind(Fence::Data)
                 .looks_up(Lookup::Acks(&acks.entries)),

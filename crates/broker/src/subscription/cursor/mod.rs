@@ -3,6 +3,7 @@
 mod acks;
 mod backlog;
 mod inputs;
+pub(super) mod moves;
 pub(super) mod pages;
 mod runs;
 mod skip;
@@ -15,11 +16,11 @@ use pelton_ordered::OrderedMap;
 use pelton_storage::{AckDelta, Attempts, CursorState, Log, Position, SubKey, Ticket, TopicSlot};
 
 use self::backlog::Backlog;
+use self::moves::LaterAcks;
 use self::window::{State, Window};
 use crate::api::AckSet;
 use crate::ids::Port;
 use crate::subscription::Subscription;
-use crate::subscription::seek::Start;
 
 /// The state of every entry from the mark-delete position on.
 ///
@@ -246,13 +247,17 @@ impl Cursor {
 
     /// Counts the unacked messages.
     pub(crate) fn backlog_messages(&self, slot: TopicSlot, log: &Log) -> u64 {
-        let entries = self.window.unacked(log.end(slot));
+        self.unacked_before(log.end(slot), slot, log)
+    }
+
+    fn unacked_before(&self, end: u64, slot: TopicSlot, log: &Log) -> u64 {
+        let entries = self.window.unacked(end);
         let whole: u64 = entries.map(|run| log.messages_in(slot, run)).sum();
         let acked_in = |(&ordinal, set): (&u64, &AckSet)| {
             let messages = log.messages(slot, ordinal).unwrap_or(0);
             u64::from(messages.saturating_sub(set.left()))
         };
-        whole - self.partial.iter().map(acked_in).sum::<u64>()
+        whole - self.partial.range(..end).map(acked_in).sum::<u64>()
     }
 
     /// Marks an entry acked. Returns its previous state and, if it was held, its messages. Unless
@@ -386,24 +391,25 @@ impl Cursor {
         }
     }
 
-    /// Moves the cursor: everything before `ordinal` is acked, and nothing after it.
-    pub(crate) fn reset(&mut self, ordinal: u64, partial: Option<AckSet>) {
-        self.window = Window::new(ordinal);
-        self.read = ordinal;
-        self.cumulative_end = 0;
-        self.backlog = Backlog::default();
-        self.partial = partial.map(|set| (ordinal, set)).into_iter().collect();
-        self.journal.floor = ordinal;
-        self.clear_journal();
-    }
-
     /// Writes the starting point to the log. Otherwise a crash could move it back to trimmed
     /// entries that recovery finds again.
     pub(crate) fn open(&mut self, slot: TopicSlot, key: SubKey, log: &mut Log) {
         let floor = self.window.floor();
         let before = log.position_before(slot, floor);
         self.journal.ticket = Some(log.open_sub(slot, key, before));
-        self.journal.starts_after = Start::durable_predecessor(log, slot, floor);
+        self.journal.starts_after = Self::durable_predecessor(log, slot, floor);
+    }
+
+    /// Returns the last position before `ordinal` that a crash cannot reassign to another entry. Even
+    /// if a power cut loses a ready entry, those after the restart get a new ledger.
+    pub(crate) fn durable_predecessor(
+        log: &Log,
+        slot: TopicSlot,
+        ordinal: u64,
+    ) -> Option<(u64, u64)> {
+        let ordinal = ordinal.min(log.ready_end(slot));
+        let Position { ledger, entry } = log.position_before(slot, ordinal)?;
+        Some((ledger, entry))
     }
 
     /// Applies a recovered cursor to a new one.
@@ -438,8 +444,8 @@ impl Cursor {
         log: &mut Log,
     ) {
         let start = log.ordinal_after(slot, after);
-        self.write_reset(start, None, slot, key, log);
-        self.journal.starts_after = Start::durable_predecessor(log, slot, start);
+        self.write_reset(start, &LaterAcks::default(), slot, key, log);
+        self.journal.starts_after = Self::durable_predecessor(log, slot, start);
         if let Some(state) = log.cursor(slot, key) {
             self.restore(&state, slot, log);
         }
@@ -458,25 +464,6 @@ impl Cursor {
             self.journal.ticket =
                 Some(log.ack_record(slot, key, AckDelta::Attempts(position, attempts)));
         }
-    }
-
-    /// Writes a seek to the log without moving the cursor.
-    pub(crate) fn write_reset(
-        &mut self,
-        ordinal: u64,
-        partial: Option<&AckSet>,
-        slot: TopicSlot,
-        key: SubKey,
-        log: &mut Log,
-    ) -> Ticket {
-        let before = log.position_before(slot, ordinal);
-        let mut ticket = log.ack_record(slot, key, AckDelta::Reset(before));
-        if let Some(set) = partial
-            && let Some(position) = log.position(slot, ordinal)
-        {
-            ticket = log.ack_record(slot, key, AckDelta::Batch(&[(position, set.words())]));
-        }
-        *self.journal.ticket.insert(ticket)
     }
 
     #[inline(never)]
@@ -592,7 +579,7 @@ mod tests {
         }
         assert_eq!(cursor.journal.acks, [(2, 2), (5, 1)]);
         assert_eq!((cursor.ack_ranges(), cursor.has_partial()), (2, false));
-        cursor.reset(3, None);
+        cursor.reset(3, &LaterAcks::default());
         assert_eq!((cursor.ack_ranges(), cursor.first_unread()), (0, 3));
         assert!(cursor.journal.acks.is_empty());
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pelton_storage::{EntryBuf, Place};
 
 use super::letters::Copier;
-use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, TopicId};
+use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, TopicId, is_returned_to_another};
 use crate::context::Ctx;
 use crate::dead_letter::{COPIES_PER_TURN, DeadEntry, DeadReason, SendOutcome, counter_of};
 use crate::subscription::Subscription;
@@ -66,6 +66,7 @@ impl Subscriptions {
             }
         }
         cx.dead_letters.send_open(&mut cx.effects);
+        cx.dead_letters.release_waiters(&mut cx.effects);
     }
 
     /// Returns the letters' source if that has to refuse sends from now on.
@@ -226,7 +227,7 @@ impl Subscription {
         if cx.dead_letters.can_join(entry, &copy) {
             return SendOutcome::Copied(copy, None);
         }
-        let group = (self.letters()).group_for(entry, cx.dead_letters.gate_of(entry.sub));
+        let group = self.letters().group_for(entry, cx);
         match crate::api::may_be_same_topic(&group.topic, &self.info.topic.name) {
             true => SendOutcome::Refused(
                 "it is the entry's own topic, which would loop: configure another",
@@ -236,7 +237,8 @@ impl Subscription {
     }
 
     /// Acks the messages of a dead letter that were acked in its original batch, or the placeholders of a
-    /// thinned batch. Returns false if no others are left.
+    /// thinned batch, or in a replay a letter that was returned to another subscription. Returns false if no
+    /// others are left.
     #[cold]
     pub(in crate::subscription) fn inherit_acks(
         &mut self,
@@ -245,6 +247,10 @@ impl Subscription {
         at: u32,
         cx: &mut Ctx,
     ) -> bool {
+        if self.info.durable && is_returned_to_another(block.properties(at), &self.info.name) {
+            self.ack(ordinal..ordinal + 1, cx);
+            return false;
+        }
         let messages = block.meta(at).messages;
         let Some(original) = AckSet::of_letter(messages, block.properties(at)) else {
             return true;

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use pelton_storage::EntryBuf;
 
 use crate::api::{
-    ATTEMPTS_PROPERTY, AckSet, Chunk, ERROR_PROPERTY, Letter, Letters, Policy, Properties, Reason,
-    SourceGate, Why, push_property,
+    ATTEMPTS_PROPERTY, AckSet, Chunk, ERROR_PROPERTY, Letter, LetterSource, Letters, Policy,
+    Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::DeadEntry;
@@ -31,14 +31,27 @@ pub(in crate::subscription) struct Copier<'a> {
 
 impl Copier<'_> {
     /// Returns an empty group for the topic of an entry's copy.
-    pub(super) fn group_for(&self, entry: &DeadEntry, source: SourceGate) -> Letters {
+    pub(super) fn group_for(&self, entry: &DeadEntry, cx: &mut Ctx) -> Letters {
         let policy = self.policy.dead_letter_policy(&entry.policy);
+        let (topic, claimant) = self.destination(&entry.policy, cx);
         Letters {
-            topic: self.info.dead_letter_topic(self.policy, &entry.policy),
+            topic,
+            claimant,
             durability: self.info.topic.durability,
             initial_subscription: policy.initial_subscription,
-            source: Some(source),
+            source: Some(cx.dead_letters.gate_of(entry.sub)),
             ..Letters::default()
+        }
+    }
+
+    /// Returns the topic for an entry that was given up under the `original` policy, and its
+    /// [claimant](Letters::claimant).
+    fn destination(&self, original: &Policy, cx: &Ctx) -> (String, Option<LetterSource>) {
+        let source = LetterSource::new(&self.info.topic.name, &self.info.name);
+        match self.policy.dead_letter_policy(original).topic {
+            Some(named) => (named, None),
+            None if cx.dead_letters.is_displaced(self.info.id) => (source.second_name(), None),
+            None => (source.default_name(), Some(source)),
         }
     }
 
@@ -110,7 +123,7 @@ impl Copier<'_> {
                     return read_failed(entry.ordinal, self.info.topic.slot, cx);
                 };
                 let why = Why::DeadLetterBlocked {
-                    topic: self.info.dead_letter_topic(self.policy, &entry.policy),
+                    topic: self.destination(&entry.policy, cx).0,
                     error: failure.error.clone(),
                     attempt: failure.attempts,
                     retry_in_ms: cx.now.ms_until(failure.retry_ns),
@@ -120,7 +133,7 @@ impl Copier<'_> {
             .or_else(|| {
                 self.per_entry
                     .chunks
-                    .dead_letter_reason(|it| self.info.dead_letter_topic(self.policy, it), cx)
+                    .dead_letter_reason(|it| self.destination(it, cx).0, cx)
             })
     }
 }

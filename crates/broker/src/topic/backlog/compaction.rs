@@ -29,7 +29,9 @@ impl Topic {
             Request::Subscription(
                 _,
                 name,
-                SubscriptionOp::Seek(_) | SubscriptionOp::SeekExactly(_),
+                SubscriptionOp::Seek(_)
+                | SubscriptionOp::SeekExactly(_)
+                | SubscriptionOp::Rewind(_),
             ) => (self.find_sub(name, subs))
                 .is_some_and(|it| subs[it].reads_compacted() && !subs[it].ports().is_empty()),
             _ => false,

@@ -48,6 +48,7 @@ impl Topic {
             has_own_policy: _,
             overridden: _,
             is_partition: _,
+            letters_of: _,
             amendments: _,
             subs: _,
             counts: _,

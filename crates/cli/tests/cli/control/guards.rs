@@ -15,6 +15,7 @@ use pelton::Engine;
 use pelton::error::OpenError;
 use pelton_control::SOCKET_FILE;
 use pelton_control::protocol::{REQUEST_BYTES_MAX, Request, read_response};
+use pelton_control::report::peek::Query;
 use pelton_testkit::{TIMEOUT, binary};
 use tempfile::TempDir;
 
@@ -182,8 +183,10 @@ fn slow_and_dead_clients_hold_up_nothing() {
     let peek = Request::Peek {
         topic: "t".into(),
         subscription: None,
-        count: 1,
-        id: None,
+        query: Query {
+            count: 1,
+            ..Query::default()
+        },
     };
     drop(send(&path, &peek.encode()));
     let silent = Vec::from_iter((0..40).map(|_| send(&path, b"pel")));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton::consumers::Entry;
+use pelton::consumers::{Entry, PeekedMessage};
 use pelton::error::WriteError;
 use pelton::pipeline::StoredWrite;
 use pelton::{Cancellation, InitialPosition, Message, Position};
@@ -87,11 +87,13 @@ pub(super) enum Event {
     SeekBegun {
         sub: usize,
     },
-    /// The subscription has been moved to `to`, or with `is_new` created anew there.
+    /// The subscription has been moved to `to`, or with `is_new` created anew there. A rewind leaves the
+    /// jobs before `to` as they are.
     Sought {
         sub: usize,
         to: InitialPosition,
         is_new: bool,
+        is_rewind: bool,
     },
     /// A request has failed, and may have done anything to the subscription.
     Doubted {
@@ -229,6 +231,26 @@ impl Seen {
     pub(super) fn message(message: &pelton::ReceivedMessage) -> Seen {
         let entry = message.entry();
         Seen::new(&entry, [message.message()], entry.batch_messages() > 1)
+    }
+
+    /// Returns the listed messages of one entry. They need payloads, because a list has no event times.
+    pub(super) fn listed(all: &[PeekedMessage]) -> Seen {
+        let copy = |it: &PeekedMessage| {
+            let (label, fate) = Label::of(&Message::new(&it.payload));
+            SeenMessage {
+                label,
+                fate,
+                key: it.key.clone(),
+                payload: Payload(it.payload.clone()),
+            }
+        };
+        Seen {
+            position: all[0].position,
+            messages: all.iter().map(copy).collect(),
+            is_part: false,
+            redeliveries: 0,
+            missed: 0,
+        }
     }
 
     fn new<'m>(

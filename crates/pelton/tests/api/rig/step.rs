@@ -65,6 +65,7 @@ pub(super) enum Step {
     /// Cancels a recent job, one that has started, or several of the oldest ones.
     Cancel,
     Seek,
+    Rewind,
     Resubscribe,
     /// Pauses a subscription one time in three, and otherwise resumes it.
     SetPaused,
@@ -77,6 +78,7 @@ pub(super) enum Step {
     WindDown,
     RecreateTopic,
     ReturnLetters,
+    DiscardLetters,
     Reserve,
     /// Starts to move a partition or a dead-letter topic, which overlaps with the next steps.
     Move,

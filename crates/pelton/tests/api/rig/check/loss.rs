@@ -170,14 +170,19 @@ impl Checker for Loss {
                     .insert((sub, history.entries[entry].original.unwrap_or(entry)));
             }
             Event::Sought {
+                is_rewind: true, ..
+            } => {}
+            Event::Sought {
                 sub,
                 to: InitialPosition::Earliest,
                 is_new,
+                ..
             } if !is_new || history.plan.topic_of(sub).is_retained => {}
             Event::Sought {
                 sub,
                 to: InitialPosition::At(first),
                 is_new: false,
+                ..
             } if !history.topics[history.plan.subs[sub].topic].has_copies => {
                 let skipped = history.subs[sub]
                     .jobs

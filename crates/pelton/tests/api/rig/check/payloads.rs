@@ -49,17 +49,14 @@ impl Checker for Payloads {
                 ref seen,
             } => {
                 compare_entry(entry, seen, history);
-                // Only a seek lets a subscription find a returned letter that was not its own.
+                // Not even a seek lets a subscription find a returned letter that was not its own.
                 let sub = history.attempts[attempt].by.sub;
                 if entry != seen.serial()
                     && let Some(first) = history.subs[sub].jobs.get(&seen.serial())
                 {
                     let may_have_died =
                         first.deaths > 0 || matches!(first.state, State::Running { .. });
-                    assert!(
-                        may_have_died || history.subs[sub].has_sought,
-                        "s{sub} gets a second {seen:?}"
-                    );
+                    assert!(may_have_died, "s{sub} gets a second {seen:?}");
                 }
             }
             Event::Letter { ref seen, .. } => compare(seen, history),

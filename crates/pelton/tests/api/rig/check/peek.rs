@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use pelton::Position;
-use pelton::consumers::Jobs;
-use pelton_control::report::peek::backlogs;
+use pelton_control::report::peek::{Query, backlogs};
 
 use super::Checker;
 use crate::rig::event::{Moment, Outcome};
@@ -33,8 +32,12 @@ impl Checker for Peek {
             process.engine.control_target(),
             process.topics[topic].parts[0].name().to_owned(),
         );
+        let query = Query {
+            count: 100,
+            ..Query::default()
+        };
         for backlog in process
-            .wait(backlogs(&target, &name, None, (Jobs::All, None), 100))
+            .wait(backlogs(&target, &name, None, &query))
             .unwrap()
         {
             let mut previous = None;

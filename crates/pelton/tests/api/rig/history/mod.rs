@@ -344,7 +344,12 @@ impl<'p> History<'p> {
                     false => job.state = State::Cancelled,
                 }
             }
-            Event::Sought { sub, to, is_new } => self.seek(sub, to, is_new),
+            Event::Sought {
+                sub,
+                to,
+                is_new,
+                is_rewind,
+            } => self.seek(sub, to, is_new, is_rewind),
             Event::Doubted { sub } => self.doubt(sub),
             Event::Paused { sub, is_paused } => self.subs[sub].is_paused = is_paused,
             Event::Limited { topic, limit } => self.limit(topic, limit),

@@ -19,7 +19,7 @@ impl History<'_> {
         self.crashes.saturating_sub(FREE_CRASHES)
     }
 
-    pub(super) fn seek(&mut self, sub: usize, to: InitialPosition, is_new: bool) {
+    pub(super) fn seek(&mut self, sub: usize, to: InitialPosition, is_new: bool, is_rewind: bool) {
         // A start at a position fails unless all later entries are there, or compaction has removed them.
         let is_whole =
             matches!(to, InitialPosition::At(_)) && !self.plan.topic_of(sub).is_compacted;
@@ -27,13 +27,13 @@ impl History<'_> {
         let (unknown, crashes) = (self.unknown_job(), self.counted_crashes());
         self.subs[sub].has_sought = true;
         self.begin_epoch(sub);
-        let began = self.subs[sub].seek_began;
+        let (began, flushed) = (self.subs[sub].seek_began, self.subs[sub].flushed);
         // When memory is short, a lossy subscription drops entries, and compaction then thins their batches.
         let may_be_thinned =
             self.plan.topic_of(sub).is_compacted && self.plan.subs[sub].keep_newest.is_some();
         for (&serial, job) in &mut self.subs[sub].jobs {
             let entry = &self.entries[serial];
-            let is_ahead = match (to, entry.position) {
+            let mut is_ahead = match (to, entry.position) {
                 (InitialPosition::Earliest, _) => Some(true),
                 (InitialPosition::At(first), Some(position)) => Some(position >= first),
                 // A handler can report an entry during the seek. That may have been stored on
@@ -42,6 +42,11 @@ impl History<'_> {
             };
             let is_waiting =
                 matches!(job.state, State::Waiting { .. }) && !job.is_optional && !is_new;
+            if is_rewind && is_ahead == Some(false) {
+                // It comes again unless the shard had its ack.
+                let is_acked = job.state == State::Done && job.changed <= flushed;
+                is_ahead = (is_waiting || is_acked).then_some(is_waiting);
+            }
             let is_kept = (is_retained || is_waiting) && entry.producer.is_some();
             let state = match is_ahead {
                 Some(false) => State::Done,

@@ -2,6 +2,7 @@
 
 mod flooding;
 mod groups;
+mod letters;
 mod mixed;
 mod operating;
 mod reading;
@@ -84,7 +85,7 @@ impl Run<'_, '_> {
             Step::FinishWrites => self.finish_writes(),
 
             Step::Cancel => self.cancel_some()?,
-            Step::Seek => self.seek()?,
+            Step::Seek | Step::Rewind => self.seek(matches!(step, Step::Rewind))?,
             Step::Resubscribe => self.resubscribe()?,
             Step::SetPaused => self.set_paused(self.pick_sub(|_| true)?, world.one_in(3))?,
             Step::SetRate => {
@@ -102,6 +103,7 @@ impl Run<'_, '_> {
             Step::WindDown => self.wind_down()?,
             Step::RecreateTopic => self.recreate_topic()?,
             Step::ReturnLetters => self.return_letters()?,
+            Step::DiscardLetters => self.discard_letters()?,
             Step::Reserve => {
                 // This reserve fits only the largest memory limit, so it may be refused.
                 let topic = self.pick_topic(|_, it| it.durability != Durability::Synced)?;

@@ -4,7 +4,6 @@ use std::fmt::Debug;
 
 use pelton::InitialPosition;
 use pelton::error::ErrorKind;
-use pelton::policy::Letters;
 
 use crate::common::{submit_policy, try_finish};
 use crate::failed::Failed;
@@ -29,7 +28,7 @@ impl Run<'_, '_> {
 
     /// Lets a request overlap with the next steps. It must end, and `is_expected` must accept its
     /// error.
-    fn leave<T: 'static, E: Debug + 'static>(
+    pub(super) fn leave<T: 'static, E: Debug + 'static>(
         &mut self,
         mut request: impl Future<Output = Result<T, E>> + Unpin + 'static,
         is_expected: fn(&Result<T, E>) -> bool,
@@ -93,13 +92,17 @@ impl Run<'_, '_> {
         }
     }
 
-    pub(super) fn seek(&mut self) -> Option<()> {
+    pub(super) fn seek(&mut self, is_rewind: bool) -> Option<()> {
         // A handler would receive before the program learns that the seek has happened.
         let sub = self
             .pick_sub(|it| !(it.forwards() || (self.plan.is_exact && it.keep_newest.is_some())))?;
         let (mut to, group) = (self.pick_start(sub), &mut self.groups[sub]);
         let is_position = matches!(to, InitialPosition::At(_));
         let seeks = match (&group.pool, &mut group.members[..]) {
+            _ if is_rewind => {
+                let topic = &self.process.topics[self.plan.subs[sub].topic].whole;
+                vec![topic.begin_rewind(&self.plan.sub_name(sub), to)]
+            }
             (Some((_, pool)), _) => vec![pool.begin_seek(to)],
             (_, [only]) => vec![only.consumer()?.begin_seek(to)],
             _ => (self.process.parts_of(sub).iter())
@@ -129,6 +132,7 @@ impl Run<'_, '_> {
                 sub,
                 to,
                 is_new: false,
+                is_rewind,
             }
         });
         Some(())
@@ -166,6 +170,7 @@ impl Run<'_, '_> {
                 sub,
                 to,
                 is_new: true,
+                is_rewind: false,
             }
         });
         self.record(Event::Paused {
@@ -309,23 +314,6 @@ impl Run<'_, '_> {
             self.set_rate(sub, self.plan.subs[sub].rates[0], true);
             self.open_group(sub, true);
         }
-        Some(())
-    }
-
-    /// The return overlaps with the next steps, and may be refused.
-    pub(super) fn return_letters(&mut self) -> Option<()> {
-        let sub = self.world.choose(self.process.subs_with_letters())?;
-        let letters = self.ask(
-            self.process
-                .engine
-                .topic(self.process.letter_topic_name(sub))
-                .begin(),
-        )?;
-        self.record(Event::ReturnBegun { sub });
-        self.leave(
-            letters.begin_return_dead_letters("dlq", Letters::All),
-            |_| true,
-        );
         Some(())
     }
 

@@ -4,7 +4,6 @@ mod entry;
 pub(super) mod position;
 
 use pelton_codec::Stored;
-use pelton_control::backlog::Jobs;
 use pelton_control::report::peek;
 use pelton_shard::ShardCall;
 use pelton_shard::broker::storage::Position;
@@ -13,6 +12,7 @@ use serde_json::Value;
 
 use crate::admin::call::call;
 use crate::admin::reader::Reader;
+use crate::admin::request::Request;
 use crate::admin::request::{number, time};
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
@@ -52,7 +52,14 @@ pub(in crate::admin) async fn peek(sub: Subscription<'_>, place: &str) -> Result
 
 /// Responds with the oldest messages of each subscription, for `pelton peek`.
 pub(in crate::admin) async fn backlogs(topic: Topic<'_>) -> Result {
-    let request = topic.cx.request();
+    let (request, name) = (topic.cx.request(), &topic.path.name);
+    let (only, query) = (request.query("subscription")?, peek_query(request)?);
+    let all = peek::backlogs(topic.cx, name, only.as_deref(), &query).await?;
+    Ok(response::json(all))
+}
+
+/// Reads the parameters that choose the messages of a peek.
+pub(super) fn peek_query(request: &Request) -> Result<peek::Query> {
     let count = number(request.query("count")?.as_deref().unwrap_or("10"))?;
     if !(1..=u64::from(peek::COUNT_MAX)).contains(&count) {
         return Err(HttpError::invalid(format!(
@@ -60,20 +67,17 @@ pub(in crate::admin) async fn backlogs(topic: Topic<'_>) -> Result {
             peek::COUNT_MAX
         )));
     }
-    let only = request.query("subscription")?;
-    let parse = |id: &str| {
-        id.parse()
-            .map_err(|_| HttpError::invalid(format!("id {id:?} is not LEDGER:ENTRY")))
+    let position = |name: &str| {
+        let invalid = |id| HttpError::invalid(format!("{name} {id:?} is not LEDGER:ENTRY"));
+        let text = request.query(name)?;
+        (text.map(|id| id.parse().map_err(|_| invalid(id)))).transpose()
     };
-    let entry = request.query("id")?.as_deref().map(parse).transpose()?;
-    let all = peek::backlogs(
-        topic.cx,
-        &topic.path.name,
-        only.as_deref(),
-        (entry.map_or(Jobs::All, Jobs::At), None),
-        count as u32,
-    );
-    all.await.map(response::json)
+    Ok(peek::Query {
+        count: count as u32,
+        key: request.query("key")?.map(|it| it.as_bytes().to_vec()),
+        id: position("id")?,
+        from: position("from")?,
+    })
 }
 
 /// Responds with the entry at a place from the start or the end of the topic, counted from 1.

@@ -1,7 +1,7 @@
 //! Creates and pauses subscriptions, and moves their cursors.
 
 pub(in crate::admin) mod backlog;
-pub(in crate::admin) mod returns;
+pub(in crate::admin) mod letters;
 pub(in crate::admin) mod subscription_properties;
 
 use pelton_shard::broker::{
@@ -117,15 +117,27 @@ pub(in crate::admin) async fn set_paused(sub: Subscription<'_>, paused: bool) ->
     sub.change(SubscriptionChange::SetPaused(paused)).await
 }
 
-/// Seeks to a publish time, or without one to the position in the body.
-pub(in crate::admin) async fn seek(sub: Subscription<'_>, unix_ms: Option<&str>) -> Result {
+/// Seeks or rewinds to a publish time, or without one to the position in the body.
+pub(in crate::admin) async fn seek(
+    sub: Subscription<'_>,
+    unix_ms: Option<&str>,
+    is_rewind: bool,
+) -> Result {
     let to = match unix_ms {
         Some(unix_ms) => InitialPosition::Since(time(unix_ms)?).into(),
         None => position::parse(sub.topic.cx.request().body(), &sub.topic.path)?,
     };
     let change = match to {
         SeekTo::Start(InitialPosition::Earliest) => SubscriptionChange::SeekToEarliest,
+        SeekTo::Start(InitialPosition::Latest) if is_rewind => {
+            return Err(HttpError::invalid(
+                "a rewind needs a time, an id or the earliest position",
+            ));
+        }
         SeekTo::Start(InitialPosition::Latest) => SubscriptionChange::SeekToLatest,
+        SeekTo::Start(InitialPosition::Since(unix_ms)) if is_rewind => {
+            SubscriptionChange::RewindToTime(unix_ms)
+        }
         SeekTo::Start(InitialPosition::Since(unix_ms)) => SubscriptionChange::SeekToTime(unix_ms),
         _ if sub.topic.member_count().await? > 0 => {
             return Err(HttpError::invalid(
@@ -134,7 +146,12 @@ pub(in crate::admin) async fn seek(sub: Subscription<'_>, unix_ms: Option<&str>)
         }
         id => {
             sub.stats().await?;
-            return sub.call(SubscriptionOp::Seek(id)).await;
+            let op = if is_rewind {
+                SubscriptionOp::Rewind
+            } else {
+                SubscriptionOp::Seek
+            };
+            return sub.call(op(id)).await;
         }
     };
     sub.change(change).await

@@ -28,7 +28,8 @@ PARTITIONS = [f"{PARTED}-partition-{index}" for index in range(3)]
 LOGS = [*PLAIN, *PARTITIONS, TYPED, NUMBERED, DELAYED, PACKED]
 RETRIED = "persistent://public/default/retried"
 SCHEMAS = "/admin/v2/schemas/acme/shop/typed"
-YEAR_2200_MS = 7_258_118_400_000
+# Within the TTL, or the message would be refused.
+YEAR_2085_MS = 3_629_145_600_000
 
 # Paths, and the values that were posted to them.
 POLICIES = {
@@ -133,7 +134,7 @@ def write_messages(cluster: Cluster, client: pulsar.Client) -> int:
     send(client, TYPED, [b"\x02\x04"])
     send_numbered(client, -1, range(5))
     producer = client.create_producer(DELAYED)
-    producer.send(b"delayed", deliver_at=YEAR_2200_MS)
+    producer.send(b"delayed", deliver_at=YEAR_2085_MS)
     producer.send(b"keyed", partition_key="key", properties={"a": "b"}, event_timestamp=1_234)
     producer.close()
     fail_twice(node, client)
@@ -177,6 +178,10 @@ def compat_spread(cluster: Cluster) -> None:
 
 def compat_attempts(cluster: Cluster) -> None:
     compat(cluster, "61cbf71a", partition_shards=len(PARTITIONS), has_attempts=True)
+
+
+def compat_format_5(cluster: Cluster) -> None:
+    compat(cluster, "format-5", partition_shards=len(PARTITIONS), has_attempts=True)
 
 
 def compat(cluster: Cluster, fixture: str = "72dcd2d", partition_shards: int = 1, has_attempts: bool = False) -> None:

@@ -21,7 +21,7 @@ import spread
 import steps
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
-from compat import compat, compat_attempts, compat_spread, freeze
+from compat import compat, compat_attempts, compat_format_5, compat_spread, freeze
 from embedded import pair, pair_atomic
 from features import features
 from importing import import_directory
@@ -41,7 +41,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
 TESTS |= {s.__name__: s for s in (pair_atomic, resent_backlog, *recovery.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (*failing_requests.SCENARIOS, *placement.SCENARIOS, *one_port.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (compat_spread, spread_features, *spread.SCENARIOS, *steps.SCENARIOS)}
-TESTS |= {s.__name__: s for s in (compat_attempts, rolling_upgrade)} | old_backups.SCENARIOS
+TESTS |= {s.__name__: s for s in (compat_attempts, compat_format_5, rolling_upgrade)} | old_backups.SCENARIOS
 SCENARIOS = TESTS | {s.__name__: s for s in (bench, bench_packs, freeze, *old_backups.GENERATORS)}
 
 

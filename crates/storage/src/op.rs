@@ -186,6 +186,15 @@ pub struct DiskDone {
     pub buffer: Option<PageBuf>,
 }
 
+impl DiskDone {
+    /// Returns whether the operation has failed, or has transferred less than its buffer.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        let wanted = self.buffer.as_ref().map_or(0, PageBuf::len);
+        !self.result.as_ref().is_ok_and(|bytes| *bytes >= wanted)
+    }
+}
+
 /// An I/O error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]

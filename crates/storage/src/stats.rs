@@ -1,5 +1,7 @@
 //! Counters and gauges of a log.
 
+use std::ops::Range;
+
 /// Counters (rising) and gauges of one log, taken by [`crate::Log::stats`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
@@ -73,4 +75,26 @@ pub struct LogStats {
     pub collections_failed: u64,
     /// Index pages read from packs.
     pub index_pages_read: u64,
+    /// Gauge: the monotonic time until which a read or a collection counts as failing. It rises only when
+    /// a disk operation fails or is short.
+    pub failing_until_ns: u64,
+}
+
+/// A request keeps failing once it has failed for this long.
+const PATIENCE_NS: u64 = 10_000_000_000;
+/// The time for a retry to start and to fail.
+const ATTEMPT_NS: u64 = 10_000_000_000;
+
+impl LogStats {
+    /// Records another failure of a request that has been failing during `failing_ns`, and is repeated within
+    /// `delay_ns`.
+    ///
+    /// Other requests say nothing about it, because the other blocks of a disk with a bad one are read as
+    /// usual. And it can be given up in many ways, as by an ack. So it counts until its retry has not failed.
+    pub(crate) fn on_repeated_failure(&mut self, failing_ns: Range<u64>, delay_ns: u64) {
+        if failing_ns.end.saturating_sub(failing_ns.start) >= PATIENCE_NS {
+            let until_ns = failing_ns.end + delay_ns + ATTEMPT_NS;
+            self.failing_until_ns = self.failing_until_ns.max(until_ns);
+        }
+    }
 }

@@ -852,12 +852,12 @@ impl Store {
                 self.writer.reclaim(&mut self.allocator, io);
             }
             OpClass::Read | OpClass::Store => {
-                if let Some(done) = self.collector.on_done(done, &io.segments) {
+                if let Some(done) = self.collector.on_done(done, io) {
                     self.fetcher.on_done(done, topics, io, events);
                 }
             }
             OpClass::Link => {
-                if let Some(done) = self.collector.on_done(done, &io.segments) {
+                if let Some(done) = self.collector.on_done(done, io) {
                     self.links.on_done(done, &mut self.writer, io);
                 }
             }

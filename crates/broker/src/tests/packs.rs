@@ -294,8 +294,17 @@ fn an_unreadable_segment_does_not_stop_the_collection_of_later_ones() {
     world.disk.bad_bytes = Some(77_u64.to_le_bytes());
     let mut world = world.pack();
     assert_eq!(world.broker.log().stats().collections_failed, 1);
+    let failing_until_ns = |world: &World| world.broker.log().stats().failing_until_ns;
+    assert_eq!(failing_until_ns(&world), 0, "it has failed only once");
+    world.pass_ns(61 * SECOND_NS);
+    let until_ns = failing_until_ns(&world);
+    assert!(
+        until_ns > 2 * 60 * SECOND_NS,
+        "it counts until its next retry"
+    );
     world.disk.bad_bytes = None;
     world.pass_ns(61 * SECOND_NS);
+    assert_eq!(failing_until_ns(&world), until_ns);
     assert!(world.broker.log().stats().segments_in_use <= 2);
     assert_eq!(world.drain("s"), Vec::from_iter(0..ENTRIES));
 }

@@ -206,6 +206,30 @@ fn read_and_create_faults_are_counted_and_lose_nothing() {
     }
 }
 
+#[test]
+fn a_read_that_keeps_failing_is_unhealthy_until_it_succeeds() {
+    let mut fixture = Fixture::new(Durability::Synced);
+    drop(fixture.join(SubscriptionKind::Exclusive, |it| it));
+    fixture.send("a");
+    fixture.driver.shutdown(Duration::from_secs(5));
+    let mut fixture = fixture.after_power_cut();
+    fixture.world.fault(Fault::ReadOutage);
+    let mut consumer = fixture.join(SubscriptionKind::Exclusive, |it| it);
+    let problem = |fixture: &Fixture| fixture.engine.health()[0].problem();
+    for tenth in 0..600 {
+        fixture.world.fault(Fault::ReadOutage);
+        fixture.driver.run_for(Duration::from_millis(100));
+        match tenth {
+            ..90 => assert_eq!(problem(&fixture), None),
+            90..250 => {}
+            _ => assert_eq!(problem(&fixture), Some(Unhealthy::DiskFailing)),
+        }
+    }
+    fixture.driver.run_for(Duration::from_secs(200));
+    assert_eq!(problem(&fixture), None);
+    assert_eq!(fixture.read(&mut consumer), "a");
+}
+
 /// Returns whether the message was stored.
 fn send_large(fixture: &mut Fixture) -> bool {
     let receipt = fixture.producer.send([7; 8 << 10]);

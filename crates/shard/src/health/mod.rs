@@ -111,6 +111,10 @@ pub enum Unhealthy {
     /// until the engine is reopened.
     #[error("files of the data directory were deleted or replaced; stop, and restore or repair it")]
     FilesLost,
+    /// A read of stored entries, or a collection, has been failing for ten seconds. This ends by itself
+    /// once a retry has succeeded or is no longer needed.
+    #[error("reading or collecting stored entries keeps failing; see disk_error in the log")]
+    DiskFailing,
 }
 
 /// A snapshot of one shard's health.
@@ -147,6 +151,8 @@ pub(crate) struct Monitor {
     stalled: AtomicBool,
     /// When the sync in flight began, or 0. The log has at most one.
     sync_began_ns: AtomicU64,
+    /// Until when the shard is [`Unhealthy::DiskFailing`].
+    failing_until_ns: AtomicU64,
     /// Weak, so that a stopped shard keeps no directory open.
     files: OnceLock<Weak<FileWatch>>,
 }
@@ -219,6 +225,10 @@ impl Monitor {
         self.sync_began_ns.store(ns.unwrap_or(0), Relaxed);
     }
 
+    pub(crate) fn set_failing_until(&self, ns: u64) {
+        self.failing_until_ns.store(ns, Relaxed);
+    }
+
     fn problem(&self, is_responsive: bool, now_ns: u64) -> Option<Unhealthy> {
         let stall = match self.sync_began_ns.load(Relaxed) {
             _ if !is_responsive => Some(Unhealthy::Unresponsive),
@@ -248,6 +258,7 @@ impl Monitor {
                 .load(Relaxed)
                 .then_some(Unhealthy::ListenerLost))
             .or(self.refuses_sends.load(Relaxed).then_some(refusal))
+            .or((now_ns < self.failing_until_ns.load(Relaxed)).then_some(Unhealthy::DiskFailing))
     }
 
     /// Combines what is recorded here with the state of the shard's thread.

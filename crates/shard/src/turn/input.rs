@@ -68,7 +68,7 @@ impl Shard {
         if let Some(recorder) = self.observer.recorder() {
             recorder.end_operation(&completion, self.clock.now_ns());
         }
-        let monitor = &self.shared.monitor;
+        let (monitor, mut is_incomplete) = (&self.shared.monitor, false);
         let event = match completion {
             BackendDone::Disk(done) => {
                 // A shutdown cancels whatever is still in flight.
@@ -77,6 +77,7 @@ impl Shard {
                 {
                     monitor.report(FailureKind::DiskError, format_args!("{error}"));
                 }
+                is_incomplete = done.is_incomplete();
                 Event::Disk(done)
             }
             BackendDone::Meta(done) => Event::Meta(done),
@@ -85,6 +86,9 @@ impl Shard {
             }
         };
         let _ = self.broker.handle(event, now);
+        if is_incomplete {
+            monitor.set_failing_until(self.broker.log().stats().failing_until_ns);
+        }
         while let Some((topic, segment, offset)) = self.broker.poll_damage() {
             let path = self.backend.path_of(segment);
             let path = path.display();

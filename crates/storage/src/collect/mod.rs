@@ -132,6 +132,8 @@ pub(crate) struct Collector {
     rested_ns: u64,
     /// When to try skipped segments again, or `u64::MAX`.
     retry_ns: u64,
+    /// From the first to the last of the latest series of failed rounds.
+    failed_ns: Option<Range<u64>>,
     /// The last round achieved nothing, so waiting for the next would not help an append.
     is_stuck: bool,
     /// The age of the oldest segment with live entries, as a multiple of `log_bytes`.
@@ -160,6 +162,7 @@ impl Collector {
             is_dirty: segments.packs().listed().next().is_some(),
             rested_ns: 0,
             retry_ns: u64::MAX,
+            failed_ns: None,
             is_stuck: false,
             lag: 0,
             pauses: true,
@@ -219,18 +222,30 @@ impl Collector {
     }
 
     /// Takes the completion of the collector's own operation, and returns any other.
-    pub(crate) fn on_done(&mut self, done: DiskDone, segments: &Segments) -> Option<DiskDone> {
+    pub(crate) fn on_done(&mut self, done: DiskDone, io: &mut Io) -> Option<DiskDone> {
         let Phase::Pack(pack) = &mut self.phase else {
             return Some(done);
         };
         // Without hard links, a copy of only the live entries costs less.
         self.links_segments &= !pack.is_refused_link(&done);
+        // A full disk is reported by itself.
+        let has_failed =
+            done.is_incomplete() && !done.result.as_ref().is_err_and(|it| it.is_full());
         let other = pack.on_done(done);
         if other.is_none() {
-            self.measure(segments);
+            if let Some(since_ns) = self.failing_since_ns(io.now_ns).filter(|_| has_failed) {
+                io.stats.on_repeated_failure(since_ns..io.now_ns, RETRY_NS);
+            }
+            self.measure(&io.segments);
             self.wake_ns = 0;
         }
         other
+    }
+
+    /// Returns when the rounds began to fail, unless a retry has passed without a failure.
+    fn failing_since_ns(&self, now_ns: u64) -> Option<u64> {
+        let failed_ns = self.failed_ns.as_ref()?;
+        (now_ns < failed_ns.end + 2 * RETRY_NS).then_some(failed_ns.start)
     }
 
     /// Does a bounded amount of work. The caller must apply a removal before the next step.
@@ -294,6 +309,8 @@ impl Collector {
                     if !is_written {
                         parts.io.stats.collections_failed += 1;
                         self.retry_ns = self.retry_ns.min(now_ns + RETRY_NS);
+                        let since_ns = self.failing_since_ns(now_ns).unwrap_or(now_ns);
+                        self.failed_ns = Some(since_ns..now_ns);
                     }
                     self.end_round(is_written, parts);
                 }

@@ -407,7 +407,7 @@ impl Fetcher {
                     Ok(read) => format!("the read ended after {read} of {} bytes", plan.len),
                     Err(error) => error.to_string(),
                 };
-                topic.reads_mut().on_failure(plan.first, error);
+                (topic.reads_mut()).on_failure(plan.first, error, io.now_ns, &mut io.stats);
                 events.push_back(LogEvent::ReadFailed(slot, plan.first));
                 Some(buffer)
             }

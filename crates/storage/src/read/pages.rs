@@ -139,7 +139,7 @@ impl PageReader {
                 Ok(read) => format!("the read of an index page ended after {read} bytes"),
                 Err(error) => error.to_string(),
             };
-            topic.reads_mut().on_failure(request.wanted, error);
+            (topic.reads_mut()).on_failure(request.wanted, error, io.now_ns, &mut io.stats);
             events.extend([
                 LogEvent::ReadFailed(slot, request.wanted),
                 LogEvent::Fetched(slot),

@@ -10,6 +10,7 @@ use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::cache::buffer::EntryBuf;
 use crate::entry::TopicSlot;
+use crate::stats::LogStats;
 
 /// Backoff after the first failure. It doubles up to `RETRY_MAX_NS`.
 const RETRY_FIRST_NS: u64 = 10_000_000;
@@ -141,9 +142,18 @@ impl ReadState {
     }
 
     /// Records an I/O error of a single-entry read.
-    pub(crate) fn on_failure(&mut self, ordinal: u64, error: String) {
+    pub(crate) fn on_failure(
+        &mut self,
+        ordinal: u64,
+        error: String,
+        now_ns: u64,
+        stats: &mut LogStats,
+    ) {
         self.fetch_limit = Some(1);
         let failure = self.failures.entry(ordinal).or_default();
+        if failure.attempt > 0 {
+            stats.on_repeated_failure(failure.since_ns..now_ns, RETRY_MAX_NS);
+        }
         failure.attempt = failure.attempt.saturating_add(1);
         (failure.error, failure.backing_off) = (error, true);
     }
@@ -191,7 +201,7 @@ mod tests {
     #[test]
     fn a_failed_entry_is_read_alone_after_its_backoff() {
         let mut reads = ReadState::default();
-        reads.on_failure(5, "EIO".into());
+        reads.on_failure(5, "EIO".into(), 0, &mut LogStats::default());
         reads.begin(8..10, 2);
         assert_eq!(
             [0, 5, 6, 9].map(|at| reads.readable_end(at, 20)),

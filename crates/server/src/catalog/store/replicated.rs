@@ -32,6 +32,8 @@ pub(in crate::catalog) struct Replicated {
     revisions: RefCell<BTreeMap<String, u64>>,
     /// The revision of the node's copy up to which the catalog knows every change.
     loaded: Cell<Option<u64>>,
+    /// The value of each record that exists. It is `None` for a schema, and after a write that may have failed.
+    values: RefCell<BTreeMap<String, Option<Vec<u8>>>>,
 }
 
 impl Replicated {
@@ -40,6 +42,7 @@ impl Replicated {
             member,
             revisions: RefCell::default(),
             loaded: Cell::new(None),
+            values: RefCell::default(),
         }
     }
 
@@ -72,14 +75,53 @@ impl Replicated {
             .shard
             .iter()
             .flat_map(|(_, volume)| volume.records(Table::Server));
-        shared
-            .filter(|(_, value)| !value.is_empty())
-            .chain(own)
-            .collect()
+        let records = Vec::from_iter(shared.filter(|(_, value)| !value.is_empty()).chain(own));
+        self.values.take();
+        (records.iter()).for_each(|(key, value)| self.remember(key, Some(value)));
+        records
+    }
+
+    fn remember(&self, key: &str, value: Option<&[u8]>) {
+        let mut values = self.values.borrow_mut();
+        // Schemas are large, and each is written only once.
+        let is_schema = key.split('/').next() == Some(schema_keys::TABLE);
+        match value {
+            Some(value) => values.insert(key.to_owned(), (!is_schema).then(|| value.to_vec())),
+            None => values.remove(key),
+        };
+    }
+
+    /// Returns whether `writes` would change nothing.
+    fn reflects(&self, writes: &[KvWrite]) -> bool {
+        let Member { cluster, shard } = &self.member;
+        let is_known = |write: &KvWrite| match self.values.borrow().get(&write.key) {
+            Some(value) => value.is_some() && *value == write.value,
+            None => write.value.is_none(),
+        };
+        if self.loaded.get().is_none() || !writes.iter().all(is_known) {
+            return false;
+        }
+        // Another node may have changed a shared record just now, or have taken over the logical shard.
+        let is_own = |it: &KvWrite| topic_of_record(&it.key).is_some();
+        let is_current =
+            || matches!(cluster.refresh_records().wait(), Ok(Ok(()))) && !self.is_stale();
+        let is_owner =
+            || shard.as_ref().is_some_and(|it| !it.1.is_closed()) && cluster.has_ownership_lease();
+        (writes.iter().all(is_own) || is_current()) && (!writes.iter().any(is_own) || is_owner())
     }
 
     /// The changes to the records of topics are atomic, and those to shared ones are not.
     pub(in crate::catalog) fn apply(&self, writes: &[KvWrite]) -> io::Result<()> {
+        if self.reflects(writes) {
+            return Ok(());
+        }
+        (self.values.borrow_mut()).extend(writes.iter().map(|it| (it.key.clone(), None)));
+        self.write(writes)?;
+        (writes.iter()).for_each(|it| self.remember(&it.key, it.value.as_deref()));
+        Ok(())
+    }
+
+    fn write(&self, writes: &[KvWrite]) -> io::Result<()> {
         let (own, shared): (Vec<_>, Vec<_>) = writes
             .iter()
             .cloned()
@@ -186,7 +228,9 @@ mod tests {
         }
 
         fn refresh_records(&self) -> ReplyFrom<Result<(), String>> {
-            unreachable!()
+            let (to, from) = reply();
+            to.send(Ok(()));
+            from
         }
     }
 
@@ -213,6 +257,33 @@ mod tests {
         own.load();
         own.apply(&[put(), write(None)]).unwrap_err();
         assert!(own.is_stale());
+    }
+
+    #[test]
+    fn an_unchanged_record_is_written_only_if_the_cluster_may_have_another_value() {
+        let member = Member {
+            cluster: Arc::new(Revisions::default()),
+            shard: None,
+        };
+        let [own, other] = [member.clone(), member.clone()].map(Replicated::new);
+        let write = |value: Option<u8>| KvWrite {
+            key: "policies/a/b".into(),
+            value: value.map(|it| vec![it]),
+        };
+        let writes = |value| {
+            let before = member.cluster.records_revision();
+            own.apply(&[write(value)]).unwrap();
+            member.cluster.records_revision() != before
+        };
+        own.load();
+        let values = [None, Some(1), Some(1), Some(2), Some(2)];
+        assert_eq!(values.map(writes), [false, true, false, true, false]);
+
+        own.apply(&[write(None)]).unwrap_err();
+        assert_eq!([Some(2); 2].map(writes), [true, false]);
+
+        other.apply(&[write(Some(3))]).unwrap();
+        assert!(writes(Some(2)));
     }
 
     #[test]

@@ -561,6 +561,12 @@ pub enum Overhead {
 }
 
 impl Overhead {
+    /// Returns what each further entry adds to the charge, beside its payload.
+    #[must_use]
+    pub fn per_entry(self) -> u64 {
+        self.charge(1, 0) - self.charge(0, 0)
+    }
+
     /// Returns the charge of a condensed buffer whose entries have `bytes` of payload.
     #[must_use]
     pub fn charge(self, entries: u64, bytes: u64) -> u64 {

@@ -18,9 +18,6 @@ use crate::subscription::info::TopicInfo;
 /// The size of a pass, which bounds what one more stalled consumer can hold.
 const PASS_BYTES_MAX: u64 = 64 << 10;
 
-/// About what an entry takes in a copy beside its payload.
-const ENTRY_BYTES: u64 = 128;
-
 /// Returns whether deliveries exceed the limit that applies to this topic.
 fn is_short(slot: TopicSlot, cx: &Ctx) -> bool {
     let (used, limit) = cx.log.delivery_memory(slot);
@@ -92,7 +89,9 @@ impl MemoryWait {
             if consumer.is_handle() {
                 let share = cx.log.shortage().prefetch_share();
                 pass.limit_bytes(share);
-                pass.entries_left = pass.entries_left.min(share / ENTRY_BYTES);
+                pass.entries_left = pass
+                    .entries_left
+                    .min(share / Overhead::Adjacent.per_entry());
             }
             return true;
         }

@@ -70,10 +70,35 @@ impl<'a> Jobs<'a> {
         count.saturating_sub(acked).max(last.len() as u64)
     }
 
+    /// Calls `visit` with the pool, the ordinal and the start of the entry that each worker has received last,
+    /// which may have been settled since.
+    fn for_each_last(&self, mut visit: impl FnMut(Port, u64, u64)) {
+        for (port, workers, _) in self.pools.each() {
+            workers.for_each_job(&mut |ordinal, started_ns| visit(port, ordinal, started_ns));
+        }
+    }
+
     /// Returns the start and the ordinal of the running jobs of all pools.
     pub(in crate::subscription) fn all(&self) -> Vec<(u64, u64)> {
-        let pools = self.pools.each();
-        Vec::from_iter(pools.flat_map(|(port, workers, _)| self.of_pool(port, workers)))
+        let mut jobs = Vec::new();
+        self.for_each_last(|port, ordinal, started_ns| {
+            jobs.extend(
+                self.is_running(port, ordinal)
+                    .then_some((started_ns, ordinal)),
+            );
+        });
+        jobs
+    }
+
+    /// Returns when a worker has claimed an entry, or `now_ns` if that is unknown, or `None` if it is on offer.
+    fn claimed_ns(&self, ordinal: u64, now_ns: u64) -> Option<u64> {
+        let mut claimed_ns = (!self.pools.is_on_offer(ordinal)).then_some(now_ns)?;
+        self.for_each_last(|_, job, started_ns| {
+            if job == ordinal {
+                claimed_ns = claimed_ns.min(started_ns);
+            }
+        });
+        Some(claimed_ns)
     }
 
     /// Names the oldest running job of each pool. A subscription that has one is not caught up.
@@ -207,14 +232,12 @@ impl Subscription {
             sample
         };
         let (pools, mut found, mut has_start) = (&self.pools, Vec::new(), false);
-        for (port, workers, _) in pools.each() {
-            workers.for_each_job(&mut |ordinal, started_ns| {
-                has_start |= ordinal == floor;
-                if started_ns + LONG_JOB_NS <= now_ns && jobs.is_running(port, ordinal) {
-                    found.push(job(ordinal, port, started_ns));
-                }
-            });
-        }
+        jobs.for_each_last(|port, ordinal, started_ns| {
+            has_start |= ordinal == floor;
+            if started_ns + LONG_JOB_NS <= now_ns && jobs.is_running(port, ordinal) {
+                found.push(job(ordinal, port, started_ns));
+            }
+        });
         let mut needs_look = before.is_none();
         match (before, self.cursor.state(floor)) {
             (_, State::Held(port)) if !cx.consumers[port].is_pool() => {
@@ -252,21 +275,7 @@ impl Subscription {
         }
         self.samples.oldest = Some((oldest, now_ns));
         // The time for which a job has run is no wait for a worker.
-        let claimed_ns = |ordinal| {
-            let mut claimed_ns = now_ns;
-            for (_, workers, _) in pools.each() {
-                workers.for_each_job(&mut |job, started_ns| {
-                    if job == ordinal {
-                        claimed_ns = claimed_ns.min(started_ns);
-                    }
-                });
-            }
-            claimed_ns
-        };
-        (self.samples).check_offers(
-            |it| (!pools.is_on_offer(it)).then(|| claimed_ns(it)),
-            now_ns,
-        );
+        (self.samples).check_offers(|it| jobs.claimed_ns(it, now_ns), now_ns);
         found.into_iter().for_each(|it| self.samples.add_found(it));
         self.advance_samples(cx);
     }

@@ -204,7 +204,8 @@ impl SentIds {
         }
     }
 
-    /// Replaces the table at once.
+    /// Replaces the table at once. Unlike a successor, it may get ids that no table has had, so it has to look up
+    /// each one for an earlier send that it replaces.
     #[cold]
     fn rebuild(&mut self, ids: u64) {
         self.successor = None;

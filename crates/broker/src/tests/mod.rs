@@ -14,6 +14,7 @@ mod admin;
 mod atomic;
 mod bottleneck;
 mod bursts;
+mod chunked_suspects;
 mod chunks;
 mod counted_acks;
 mod dead_letters;

@@ -263,17 +263,24 @@ impl Subscription {
             pass.examine();
             return Err(OfferOutcome::Parked);
         }
-        // The application sees nothing of a message before its last chunk, so an earlier one cannot
-        // crash it, and needs no clearance. On probation it is delivered alone, so that the run
-        // does not include the last chunk.
-        if chunk.is_some_and(|it| it.id + 1 < it.count.get()) {
+        // On probation, a chunk that needs no clearance is delivered alone, because the next entry may need one.
+        let (chunks, history) = (&mut self.per_entry.chunks, &mut self.per_entry.history);
+        let window = self.cursor.window();
+        if chunk.is_some_and(|it| !chunks.needs_clearance(it, ordinal, window, history)) {
             return Ok(self.is_on_probation().then_some(1));
         }
-        match self.clear_for_delivery(ordinal, cx) {
+        let clearance = self.clear_for_delivery(ordinal, cx);
+        if let Some(chunk) = chunk.filter(|it| it.id == 0)
+            && let Clearance::Excluded | Clearance::Dead(_) = clearance
+        {
+            // The later chunks then find what has become of their message.
+            self.per_entry.chunks.add(chunk, ordinal);
+        }
+        match clearance {
             Clearance::Free => Ok(None),
             Clearance::Recorded(entries) => Ok(Some(entries)),
             // Entries that passed the last chunk of a message would make its consumer drop the others.
-            Clearance::Excluded if chunk.is_none() => {
+            Clearance::Excluded if chunk.is_none_or(|it| it.id == 0) => {
                 self.unlist(&cx.log, ordinal, self.cursor.state(ordinal));
                 self.per_entry.history.delay_suspect(ordinal);
                 self.await_redelivery(ordinal, cx);

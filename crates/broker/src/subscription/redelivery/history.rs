@@ -73,7 +73,7 @@ impl Redeliveries {
             + self.rejected.as_ref().map_or(0, |it| it.bytes())
     }
 
-    pub(super) fn attempts(&self, ordinal: u64) -> Attempts {
+    pub(crate) fn attempts(&self, ordinal: u64) -> Attempts {
         (self.records.get(ordinal)).map_or_else(Attempts::default, |it| it.attempts)
     }
 
@@ -144,7 +144,8 @@ impl Redeliveries {
     pub(crate) fn inherit(&mut self, ordinal: u64, first: u64) {
         if let Some(first) = self.records.get(first) {
             self.records.change(ordinal, |own| {
-                // Crashes count against the last chunk only, so that can be ahead.
+                // Crashes can count against the last chunk, so that can be ahead.
+                own.attempts.crashes = own.attempts.crashes.max(first.attempts.crashes);
                 own.attempts.nacks = own.attempts.nacks.max(first.attempts.nacks);
                 own.attempts.deliveries = own.attempts.deliveries.max(first.attempts.deliveries);
                 (own.due, own.is_retry) = (first.due, first.is_retry);

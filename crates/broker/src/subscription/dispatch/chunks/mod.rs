@@ -6,6 +6,7 @@
 //! - A client cannot ack a chunk before it has them all, so only the chunk that completes a message
 //!   counts towards the unacked limits.
 //! - They are returned together and share one redelivery count.
+//! - In the search after a crash, the first chunk stands for the message.
 //!
 //! A chunk is recognized by its properties, so only once it is in memory.
 
@@ -14,6 +15,7 @@ mod messages;
 
 use pelton_metrics::{Counter, Warning};
 use pelton_ordered::{OrderedMap, OrderedSet};
+use pelton_storage::Running;
 
 use self::messages::{Fate, INCOMPLETE_MAX, Message, MessageKey, Messages};
 use super::backpressure::Backpressure;
@@ -25,6 +27,7 @@ use crate::ids::Port;
 use crate::scheduler::DueQueue;
 use crate::selector::Selector;
 use crate::subscription::cursor::window::{State, Window};
+use crate::subscription::redelivery::Redeliveries;
 use crate::subscription::redelivery::replay::Replay;
 use crate::subscription::{SubInfo, Subscription};
 
@@ -142,6 +145,38 @@ impl Chunks {
             .message_of(ordinal)
             .and_then(|it| self.messages.get(it));
         message.is_some_and(|it| !it.has_last())
+    }
+
+    /// Returns whether an entry is a chunk of a message that a consumer holds only in part.
+    pub(crate) fn is_incomplete(&self, ordinal: u64) -> bool {
+        let message = self.message_of(ordinal);
+        (message.and_then(|it| self.messages.get(it))).is_some_and(Message::is_incomplete)
+    }
+
+    /// Returns whether the search after a crash has to decide on a chunk.
+    ///
+    /// It decides on the first, because a consumer gives up a message whose other chunks stay away for long. The
+    /// last is asked for as well, unless the first is recorded as running. It then has the crashes of the first.
+    pub(super) fn needs_clearance(
+        &self,
+        chunk: Chunk,
+        ordinal: u64,
+        window: &Window,
+        history: &mut Redeliveries,
+    ) -> bool {
+        if chunk.id == 0 || !chunk.is_last() {
+            return chunk.id == 0;
+        }
+        let Some(first) = self
+            .find(chunk, ordinal)
+            .and_then(|it| it.1.entries().next())
+        else {
+            return true;
+        };
+        history.inherit(ordinal, first);
+        first == ordinal
+            || matches!(window.get(first), State::Held(_))
+                && history.attempts(first).running == Running::Unrecorded
     }
 
     /// Returns whether an entry is a held chunk that counts towards no limit, because it completes no

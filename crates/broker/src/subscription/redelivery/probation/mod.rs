@@ -21,7 +21,7 @@ use pelton_storage::{Running, Ticket};
 
 use self::search::{SHARE_MAX, Search, Step, Suspect};
 use super::replay::Replay;
-use crate::api::{Reason, SuspectJob, Why};
+use crate::api::{Reason, SubscriptionKind, SuspectJob, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
@@ -220,9 +220,14 @@ impl Subscription {
             true if probation.search.has_waiting_suspects() => usize::MAX,
             _ => probation.search.suspects_to_release(&cx.isolation),
         };
-        for ordinal in Vec::from_iter(self.per_entry.history.waiting_suspects().take(count)) {
-            self.per_entry.history.disarm(ordinal);
-            self.queue_replay(&cx.log, ordinal);
+        for suspect in Vec::from_iter(self.per_entry.history.waiting_suspects().take(count)) {
+            let chunks = self.per_entry.chunks.entries_with(suspect);
+            for &ordinal in chunks.as_deref().unwrap_or(&[suspect]) {
+                if self.cursor.state(ordinal) == State::RedeliveryDelay {
+                    self.per_entry.history.disarm(ordinal);
+                    self.queue_replay(&cx.log, ordinal);
+                }
+            }
         }
         if probation.search.has_waiting_suspects() {
             let has_any = self.per_entry.history.waiting_suspects().next().is_some();
@@ -308,7 +313,26 @@ impl Subscription {
                     let later = later.into_iter().take_while(is_in_group);
                     break Clearance::Recorded(1 + later.count() as u32);
                 }
-                Step::Excluded => break Clearance::Excluded,
+                Step::Excluded => {
+                    // If the other chunks of the suspect on trial must follow this entry, each would wait for the
+                    // other. That suspect has not started, so its trial is called off.
+                    let hash = |it| cx.log.key_hash(self.slot(), it).map(|it| it as u16);
+                    let is_held_up = |&suspect: &u64| {
+                        self.per_entry.chunks.is_incomplete(suspect)
+                            && match self.members.kind() {
+                                SubscriptionKind::Shared => false,
+                                SubscriptionKind::KeyShared => hash(suspect) == hash(ordinal),
+                                _ => true,
+                            }
+                    };
+                    let held_up = probation.search.suspect().filter(is_held_up);
+                    match held_up.and_then(|_| probation.search.update(Suspect::Gone, 0)) {
+                        Some(it) => {
+                            self.store_running(&mut probation, &[it.ordinal], it.running, cx)
+                        }
+                        None => break Clearance::Excluded,
+                    }
+                }
                 Step::Dead(reason) => break Clearance::Dead(reason),
                 Step::Store(record) => {
                     self.store_running(&mut probation, &[record.ordinal], record.running, cx)

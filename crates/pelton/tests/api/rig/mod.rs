@@ -82,6 +82,7 @@ fn run(seed: u64, preset: Preset, marks: &mut Marks) {
         .memory_backlog_bytes(plan.memory_bytes as u64)
         .tracking_bytes(plan.tracking_bytes as u64)
         .id_bytes(plan.id_bytes as u64)
+        .segment_bytes(plan.segment_bytes as u64)
         .prepare(plan.is_prepared)
         .mapped_tail(plan.is_mapped)
         // An engine with threads lingers, and a driven one does not.

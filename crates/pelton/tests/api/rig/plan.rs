@@ -23,6 +23,7 @@ pub(super) struct Plan {
     pub(super) memory_bytes: usize,
     pub(super) tracking_bytes: usize,
     pub(super) id_bytes: usize,
+    pub(super) segment_bytes: usize,
     /// The `entry_bytes_max` of every second run. No entry may be close to that size.
     pub(super) lowered_entry_bytes: Option<u32>,
     pub(super) is_prepared: bool,
@@ -64,6 +65,7 @@ impl Default for Plan {
             memory_bytes: AMPLE_BYTES,
             tracking_bytes: AMPLE_BYTES / 2,
             id_bytes: AMPLE_BYTES / 2,
+            segment_bytes: 1 << 20,
             lowered_entry_bytes: None,
             is_prepared: false,
             is_mapped: false,

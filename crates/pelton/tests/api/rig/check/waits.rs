@@ -9,8 +9,8 @@ use crate::rig::history::History;
 use crate::rig::plan::topic_name;
 use crate::rig::process::Process;
 
-/// A few times what the log of a simulated shard accepts before it has to write.
-pub(in crate::rig) const FLOOD_BYTES_MAX: usize = 8 << 20;
+/// A few times the most that a log accepts before it has to write.
+pub(in crate::rig) const FLOOD_BYTES_MAX: usize = 32 << 20;
 
 pub(super) struct Waits;
 

@@ -55,3 +55,21 @@ fn the_trouble_of_one_tenant_holds_up_no_other() {
     ];
     campaign(|world, _| draw(world), 2, &required);
 }
+
+/// With large segments, the entries that wait need several commits, so room in the log comes back in parts.
+fn draw_flood(world: &Simulation) -> Plan {
+    Plan {
+        shards: 1,
+        segment_bytes: 16 << 20,
+        is_prepared: true,
+        steps_max: 40,
+        first_steps: vec![Step::Send(10), Step::SendBesideFlood],
+        endings: Vec::new(),
+        ..draw(world)
+    }
+}
+
+#[test]
+fn a_large_message_gets_its_turn_beside_a_flood() {
+    campaign(|world, _| draw_flood(world), 1, &[]);
+}

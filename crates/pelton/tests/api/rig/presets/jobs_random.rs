@@ -18,7 +18,7 @@ const PARTITIONS: usize = 3;
 
 /// Far longer than all steps between two ticks. Every timeout and delay ends in the middle of one,
 /// so the history knows which of them have passed.
-const TICK: Duration = Duration::from_secs(240);
+const TICK: Duration = Duration::from_secs(60);
 
 fn topic(durability: Durability, attempts: (u32, u32)) -> TopicPlan {
     TopicPlan {

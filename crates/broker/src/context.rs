@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use pelton_metrics::Warning;
-use pelton_storage::{Log, TopicSlot};
+use pelton_storage::{Log, StateBytes, TopicSlot};
 
 use crate::api::{
     Effect, EntryFormat, Now, Options, Reason, RequestError, RequestId, Response, Why,
@@ -57,10 +57,10 @@ impl Ctx {
     pub(crate) fn new(log: Log, options: &Options) -> Self {
         let mut scheduler = Scheduler::default();
         scheduler.tails.opening_entries = options.tail_entries;
-        let (tracking_bytes, id_bytes) = log.tracking_limits();
+        let limits = log.state_limits();
         Self {
-            tracking: Tracking::new(tracking_bytes),
-            ids: IdRoom::new(id_bytes),
+            tracking: Tracking::new(limits.tracking),
+            ids: IdRoom::new(limits.ids),
             log,
             now: Now::default(),
             isolation: Isolation::default(),
@@ -115,11 +115,11 @@ impl Ctx {
             for slot in self.tracking.replace(old, new) {
                 self.retry_soon(slot);
             }
-            self.report_tracking();
+            self.share_memory();
         }
     }
 
-    /// Calls `change` with the room for ids, and then takes their memory out of the log's.
+    /// Calls `change` with the room for ids, and then claims their memory.
     #[inline]
     pub(crate) fn change_ids<T>(
         &mut self,
@@ -133,13 +133,28 @@ impl Ctx {
         };
         let result = change(&mut self.ids, &mut at);
         if self.ids.bytes() != bytes {
-            self.report_tracking();
+            self.share_memory();
         }
         result
     }
 
-    fn report_tracking(&mut self) {
-        (self.log).set_tracking_bytes(self.tracking.memory().0 + self.ids.bytes());
+    /// Returns whether tracking or ids hold memory, so that their rooms have to follow the backlog and deliveries.
+    #[inline]
+    pub(crate) fn has_state(&self) -> bool {
+        self.tracking.memory().0 > 0 || self.ids.bytes() > 0
+    }
+
+    /// Claims the memory of tracking and ids from the log, and gives each of them what the other uses leave.
+    #[inline(never)]
+    pub(crate) fn share_memory(&mut self) {
+        let rooms = self.log.claim_state(StateBytes {
+            tracking: self.tracking.claim(),
+            ids: self.ids.claim(),
+        });
+        self.ids.set_room(rooms.ids, &mut self.scheduler);
+        for slot in self.tracking.set_room(rooms.tracking) {
+            self.retry_soon(slot);
+        }
     }
 
     pub(crate) fn poison(&mut self, error: String) {

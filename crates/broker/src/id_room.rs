@@ -1,5 +1,6 @@
 //! The room for ids, which the topics of a shard share, and the times at which they forget their ids.
 //!
+//! The room is smaller than its limit while the backlog, deliveries or tracking have taken that memory.
 //! Sizes are in ids. As the room fills, three things happen in turn:
 //!
 //! | Used | What happens |
@@ -61,6 +62,7 @@ struct Share {
 
 #[derive(Debug)]
 pub(crate) struct IdRoom {
+    limit: u64,
     size: u64,
     shares: Slab<Share>,
     used: u64,
@@ -79,8 +81,10 @@ pub(crate) struct IdRoom {
 
 impl IdRoom {
     pub(crate) fn new(bytes: u64) -> IdRoom {
+        let limit = (bytes / ID_MEMORY_BYTES).min(ROOM_MAX);
         IdRoom {
-            size: (bytes / ID_MEMORY_BYTES).min(ROOM_MAX),
+            limit,
+            size: limit,
             shares: Slab::new(),
             used: 0,
             bytes: 0,
@@ -92,8 +96,12 @@ impl IdRoom {
         }
     }
 
-    /// Returns the number of ids with which the room is full.
+    /// Returns the number of ids with which the largest room is full.
     pub(crate) fn ids_max(&self) -> u64 {
+        self.limit * 60 / 64
+    }
+
+    fn full_from(&self) -> u64 {
         self.size * 60 / 64
     }
 
@@ -104,6 +112,22 @@ impl IdRoom {
     /// Returns the memory of all ids.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Returns the bytes that other uses must leave, so that the present ids do not fill the room.
+    pub(crate) fn claim(&self) -> u64 {
+        (self.needed_size().min(self.limit) * ID_MEMORY_BYTES).max(self.bytes)
+    }
+
+    fn needed_size(&self) -> u64 {
+        (self.used * 64).div_ceil(59)
+    }
+
+    /// Sets the room to the `bytes` that other uses leave, without giving up any that the present ids need.
+    pub(crate) fn set_room(&mut self, bytes: u64, scheduler: &mut Scheduler) {
+        let kept = self.size.min(self.needed_size());
+        self.size = (bytes / ID_MEMORY_BYTES).max(kept).min(self.limit);
+        self.update_fullness(scheduler);
     }
 
     /// Returns whether producers may append a topic's ids without a check by the shard.
@@ -145,7 +169,7 @@ impl IdRoom {
     pub(crate) fn admit(&mut self, key: Option<ShareKey>, at: &mut Surroundings<'_>) -> bool {
         self.make_room(at);
         // Forgetting takes several steps if a restart has brought many ids back.
-        if self.used < self.ids_max() || self.spare_ms <= at.now_ms {
+        if self.used < self.full_from() || self.spare_ms <= at.now_ms {
             return true;
         }
         let held = key.map_or(0, |it| self.share(it).held);
@@ -154,7 +178,7 @@ impl IdRoom {
         // If only the largest were refused, two large topics would take turns until the reserve is gone too.
         let (free, reserve) = (
             self.size.saturating_sub(self.used),
-            self.size - self.ids_max(),
+            self.size - self.full_from(),
         );
         held * reserve < largest * free
     }
@@ -288,7 +312,11 @@ impl IdRoom {
         self.largest = (self.largest)
             .filter(|&it| new.0 >= old.0 || old.0 < it)
             .map(|it| it.max(new.0));
-        let is_full = self.used >= self.ids_max() || self.is_full && self.used > self.ample_max();
+        self.update_fullness(scheduler);
+    }
+
+    fn update_fullness(&mut self, scheduler: &mut Scheduler) {
+        let is_full = self.used >= self.full_from() || self.is_full && self.used > self.ample_max();
         if std::mem::replace(&mut self.is_full, is_full) != is_full {
             // Every open tail loses or regains its credit for ids at the end of this turn.
             scheduler.tails.renew_all();

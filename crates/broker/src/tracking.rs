@@ -1,8 +1,9 @@
 //! The memory with which a shard's subscriptions track single entries.
 //!
-//! Once half of the limit is used, the subscriptions that hold the most wait. The other half is
+//! Its *room* is its limit, or less while the backlog, deliveries or ids have taken that memory.
+//! Once half of the room is used, the subscriptions that hold the most wait. The other half is
 //! reserved for those that hold less, and one that uses less than 1/128 of the limit never waits.
-//! The queues of keyed pools share a quarter of the limit with the times of delayed entries.
+//! The queues of keyed pools share a quarter of the room with the times of delayed entries.
 
 use pelton_ordered::OrderedSet;
 use pelton_storage::{SharedMemoryLimit, TopicSlot};
@@ -33,6 +34,7 @@ impl Charge {
 #[derive(Debug)]
 pub(crate) struct Tracking {
     limit: u64,
+    room: u64,
     used: Charge,
     /// Topics with a subscription that waits for room.
     waiting: OrderedSet<TopicSlot>,
@@ -42,14 +44,33 @@ impl Tracking {
     pub(crate) fn new(limit: u64) -> Self {
         Self {
             limit,
+            room: limit,
             used: Charge::default(),
             waiting: OrderedSet::new(),
         }
     }
 
-    /// Returns the bytes in use and their limit.
+    /// Returns the bytes in use and their room.
     pub(crate) fn memory(&self) -> (u64, u64) {
-        (self.used.total(), self.limit)
+        (self.used.total(), self.room)
+    }
+
+    /// Returns the bytes that other uses must leave. They include the reserve, so that no subscription has to
+    /// wait for what it holds already.
+    pub(crate) fn claim(&self) -> u64 {
+        let used = self.used.total();
+        (2 * used).min(self.limit).max(used)
+    }
+
+    /// Sets the room to the `bytes` that other uses leave, without giving up any that are claimed. Returns the
+    /// topics that may have room now.
+    #[must_use = "their subscriptions wait until they are scheduled"]
+    pub(crate) fn set_room(&mut self, bytes: u64) -> OrderedSet<TopicSlot> {
+        let room = bytes.max(self.room.min(self.claim())).min(self.limit);
+        match room > std::mem::replace(&mut self.room, room) {
+            true => std::mem::take(&mut self.waiting),
+            false => OrderedSet::new(),
+        }
     }
 
     /// Returns the bytes that a subscription may use without being charged.
@@ -65,7 +86,7 @@ impl Tracking {
     /// Returns how many due entries a subscription may queue ahead of its consumers.
     pub(crate) fn queued_max(&self) -> u64 {
         self.free_entries()
-            * if self.used.active < self.limit / 8 {
+            * if self.used.active < self.room / 8 {
                 16
             } else {
                 1
@@ -73,9 +94,9 @@ impl Tracking {
     }
 
     /// Returns the bytes of delivery times that a subscription may keep: half of what the others have
-    /// left of a quarter of the limit.
+    /// left of a quarter of the room.
     pub(crate) fn listed_max(&self, own: Charge) -> u64 {
-        (self.limit / 4).saturating_sub(self.used.listed - own.listed) / 2
+        (self.room / 4).saturating_sub(self.used.listed - own.listed) / 2
     }
 
     /// Returns the bytes that the queues of a keyed pool may take.

@@ -67,7 +67,9 @@ mod write;
 mod tests;
 
 pub use cache::buffer::{EntryAt, EntryBuf, EntrySize};
-pub use cache::limits::{BacklogLimit, LARGE_BYTES, MemoryLimits, MemoryUse, SharedMemoryLimit};
+pub use cache::limits::{
+    BacklogLimit, LARGE_BYTES, MemoryLimits, MemoryUse, SharedMemoryLimit, StateBytes,
+};
 pub use cache::record::{Credit, Ids, PlainEntry};
 pub use collect::Readers;
 pub use collect::sweep::{AckedExtent, Removal};

@@ -123,6 +123,9 @@ impl Broker {
         }
         self.record_acks();
         self.topics.trim(&mut self.subs, &mut self.cx);
+        if self.cx.has_state() {
+            self.cx.share_memory();
+        }
         if self.cx.log.is_maintenance_due(self.cx.now.mono_ns) {
             self.maintain_log();
         }

@@ -252,7 +252,7 @@ impl Builder {
     }
 
     /// Sets each shard's memory limit for the backlog of memory topics. The minimum is 64 KiB. The
-    /// default is 224 MiB, or 89 MiB with a directory, and scales with [`Builder::memory_limit`].
+    /// default is 208 MiB, or 80 MiB with a directory, and scales with [`Builder::memory_limit`].
     ///
     /// The last eighth is reserved for topics with little backlog, so the producers of the others
     /// wait earlier. An entry counts with its whole buffer, which can be several times its length.

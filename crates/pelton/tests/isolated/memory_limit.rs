@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use pelton::Durability::{self, Memory, Synced, Written};
-use pelton::diagnostics::Why;
+use pelton::diagnostics::{MemoryPart, Why};
+use pelton::error::ReceiptError;
 use pelton::workers::{JobError, Stop};
 use pelton::{Consumer, Delivery, Engine, InitialPosition, Message, SubscriptionKind, Topic};
 use tempfile::TempDir;
@@ -58,10 +59,10 @@ impl Scene {
         builder.durability(self.durability).open().unwrap()
     }
 
-    fn is_full(&self) -> bool {
+    fn is_full_of(&self, full: MemoryPart) -> bool {
         let all = self.engine.explain().unwrap();
         let mut reasons = all.iter().flat_map(|it| &it.reasons);
-        reasons.any(|it| matches!(it.why, Why::MemoryFull { .. }))
+        reasons.any(|it| matches!(it.why, Why::MemoryFull { part, .. } if part == full))
     }
 
     /// Checks the most that was allocated so far, and the present report. The engine has this many
@@ -139,7 +140,9 @@ fn each_job_sends_several_tiny_follow_ups() {
             let mut backlog = 0;
             loop {
                 let now = topic.subscriptions().unwrap()[0].backlog_messages;
-                if std::mem::replace(&mut backlog, now) == now && scene.is_full() {
+                if std::mem::replace(&mut backlog, now) == now
+                    && scene.is_full_of(MemoryPart::Backlog)
+                {
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(200));
@@ -170,9 +173,89 @@ fn messages_of_any_size_fill_the_backlog() {
                 true => Message::new(&payload).deliver_after(LONG),
                 false => Message::new(&payload),
             };
-            while producer.try_send(message()).is_ok() || !scene.is_full() {}
+            while producer.try_send(message()).is_ok() || !scene.is_full_of(MemoryPart::Backlog) {}
             scene.check(3, 0);
         }
+    });
+}
+
+/// Sends ids until the shard has no room for another. Their topic keeps none of its entries.
+fn fill_ids(scene: &Scene) -> impl Sized + use<> {
+    let topic = scene.topic(1);
+    let consumer = topic.subscribe("s").keep_newest(1).open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    for first in (0_u32..).step_by(1_000) {
+        let mut send = |id: u32| producer.send(Message::new(b"").id(&id.to_le_bytes()));
+        let last = (first..first + 1_000).map(|it| send(it).unwrap()).last();
+        match last.unwrap().wait() {
+            Err(ReceiptError::IdMemoryFull) => break,
+            result => drop(result.unwrap()),
+        }
+    }
+    consumer
+}
+
+/// Nacks jobs until the shard has no room to track another.
+fn fill_tracking(scene: &Scene) -> impl Sized + use<> {
+    let topic = scene.topic(2);
+    let open = |it| {
+        topic
+            .subscribe(format!("s{it}"))
+            .kind(SubscriptionKind::Shared)
+    };
+    let mut consumers = Vec::from_iter((0..4).map(|it| open(it).open().unwrap()));
+    let mut producer = topic.producer().open().unwrap();
+    while !scene.is_full_of(MemoryPart::Tracking) {
+        (0..1_000).for_each(|_| drop(producer.send([]).unwrap()));
+        producer.flush().unwrap();
+        for consumer in &mut consumers {
+            while let Some(job) = consumer.try_recv().unwrap() {
+                job.nack_after(LONG);
+            }
+        }
+    }
+    consumers
+}
+
+fn fill_backlog(scene: &Scene) -> impl Sized + use<> {
+    let topic = (scene.engine.topic("memory").durability(Memory).open()).unwrap();
+    (topic.create_subscription("s", InitialPosition::Earliest)).unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    while producer.try_send([7; 3_000]).is_ok() || !scene.is_full_of(MemoryPart::Backlog) {}
+    producer
+}
+
+/// The other parts of the limit stay almost empty here, so this checks the part that these three share.
+fn check_shared_part(scene: &Scene) {
+    scene.check(16, 0);
+    let report = scene.engine.memory().unwrap()[0];
+    let used = report.backlog + report.tracking;
+    assert!(used <= report.limit * 124 / 400, "{report:?}");
+}
+
+#[test]
+fn ids_and_tracking_take_only_what_a_full_backlog_leaves() {
+    in_own_process(|| {
+        let scene = Scene::new(Written);
+        let _kept = (
+            fill_backlog(&scene),
+            fill_tracking(&scene),
+            fill_ids(&scene),
+        );
+        check_shared_part(&scene);
+    });
+}
+
+#[test]
+fn a_backlog_takes_only_what_ids_and_tracking_leave() {
+    in_own_process(|| {
+        let scene = Scene::new(Written);
+        let _kept = (
+            fill_ids(&scene),
+            fill_tracking(&scene),
+            fill_backlog(&scene),
+        );
+        check_shared_part(&scene);
     });
 }
 

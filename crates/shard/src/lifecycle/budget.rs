@@ -19,7 +19,11 @@ const OUTPUT: u64 = 16;
 const FREE: u64 = 16;
 /// The part of `FREE` that is for the slots of rings.
 const SPARE_SLOTS: u64 = 2;
-/// The most that the tracking of unacked and delayed entries takes from the backlog and deliveries.
+/// The copies that consumers prefetch while deliveries are short of memory.
+const COPIES: u64 = 4;
+/// The backlog, deliveries, tracking and ids share what the other parts leave. Each can have this much.
+const FLOOR: u64 = 8;
+/// The most for the tracking of unacked and delayed entries.
 const TRACKING: u64 = 64;
 /// Likewise for the ids of idempotent sends.
 const IDS: u64 = 100;
@@ -137,7 +141,7 @@ impl Sizing<'_> {
         let is_durable = self.has_disk && !memory.favors_memory_topics;
         let part = |mib: u64| share * mib / DEFAULT_MIB;
         let stored = |mib: u64| part(mib) / if is_durable { 1 } else { 8 };
-        let common = part(BASE + QUEUES + SLOTS + OUTPUT + FREE);
+        let common = part(BASE + QUEUES + SLOTS + OUTPUT + FREE + COPIES);
         // Without a disk, nothing ever takes the parts for durable topics.
         let taken = |bytes: u64| if self.has_disk { bytes } else { 0 };
         let fixed = stored(LOG_INDEX + PACK_INDEX + COLLECTOR + WRITES + READS);
@@ -151,8 +155,9 @@ impl Sizing<'_> {
                 }
             };
         }
-        // A fifth of the backlog's memory is its overdraft.
-        let backlog = if is_durable { rest / 8 * 7 } else { rest } / 5 * 4;
+        // The backlog leaves the floors of the other uses, and a fifth of its own memory is the overdraft.
+        let floors = 2 * part(FLOOR) + taken(part(FLOOR));
+        let backlog = (rest - floors) / 5 * 4;
         let buffers = stored(READS) / u64::from(given.read_buffer_bytes);
         let collector = stored(COLLECTOR).clamp(64 << 10, 64 * MIB) / 4_096 * 4_096;
         derive!(memory_backlog_bytes, memory.keeps_backlog_bytes, backlog);
@@ -189,13 +194,7 @@ impl Sizing<'_> {
 
         // A backlog that is set gets no larger overdraft, so that it can have almost all of the limit.
         let overdraft = BacklogLimit(backlog.min(log.memory_backlog_bytes)).overdraft();
-        // Deliveries of durable topics keep an eighth however large the backlog is.
-        let backlog = log.memory_backlog_bytes.min(SHARE_MAX);
-        let held_bytes = (rest.saturating_sub(overdraft)).max(if is_durable {
-            backlog / 7 * 8
-        } else {
-            backlog
-        });
+        let held_bytes = rest.max(log.memory_backlog_bytes.min(SHARE_MAX) + overdraft + floors);
         let large_read_bytes = match log.reads_in_flight_bytes == stored(2 * READS) {
             true => stored(READS),
             false => log.reads_in_flight_bytes.clamp(stored(READS), SHARE_MAX),
@@ -209,7 +208,7 @@ impl Sizing<'_> {
         };
         let durable_bytes = fixed + log.tail_bytes.min(SHARE_MAX) + large_read_bytes;
         let budget = Budget {
-            limit: common + taken(durable_bytes) + held_bytes + overdraft,
+            limit: common + taken(durable_bytes) + held_bytes,
             queue_bytes: part(QUEUES),
             slot_bytes: part(SLOTS),
             spare_slot_bytes: part(SPARE_SLOTS),
@@ -217,8 +216,11 @@ impl Sizing<'_> {
             backlog_bytes: log.memory_backlog_bytes,
             entry_bytes: log.entry_bytes_max,
             log: MemoryLimits {
-                held_bytes,
+                // The log keeps a floor for deliveries even if there is no durable topic to use it.
+                held_bytes: held_bytes + 3 * part(FLOOR) - floors,
+                floor_bytes: part(FLOOR),
                 overdraft_bytes: overdraft,
+                copy_bytes: part(COPIES),
                 tail_loan_bytes,
                 large_read_bytes,
                 free_bytes: part(FREE - SPARE_SLOTS),
@@ -268,8 +270,15 @@ mod tests {
         let sizes = |log: &LogOptions| (log.tail_bytes, log.index_bytes, log.collect_bytes);
         let (budget, log) = sizing.resolve().unwrap();
         assert_eq!((budget.limit, sizes(&log)), (400 * MIB, sizes(&default)));
+        let MemoryLimits {
+            held_bytes,
+            floor_bytes,
+            ..
+        } = budget.log;
+        assert!(log.id_bytes + 3 * floor_bytes <= held_bytes);
+        assert_eq!(budget.backlog_bytes, 80 * MIB);
         sizing.has_disk = false;
-        assert_eq!(sizing.resolve().unwrap().0.backlog_bytes, 224 * MIB);
+        assert_eq!(sizing.resolve().unwrap().0.backlog_bytes, 208 * MIB);
         for (cgroup_mib, share_mib) in [(8_000, 400), (512, 192), (10, 62)] {
             sizing.cgroup_limit = Some(cgroup_mib * MIB);
             assert_eq!(sizing.resolve().unwrap().0.limit, share_mib * MIB);

@@ -10,11 +10,15 @@ const OVERDRAFT_MIN: u64 = 1 << 20;
 /// The limits that a memory budget adds to those of [`crate::Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimits {
-    /// The backlog of memory topics, plus the entries of durable topics that have left the cache
-    /// and are still held by deliveries.
+    /// The memory that four uses share: the backlog of memory topics with its overdraft, the entries of
+    /// durable topics that only deliveries hold, and the [state](StateBytes) for tracking and for ids.
     pub held_bytes: u64,
-    /// The memory beside `held_bytes` for entries of memory topics that must not wait for the backlog's limit.
+    /// The part of it that is kept for each of the four.
+    pub floor_bytes: u64,
+    /// The most by which entries that must not wait may exceed the backlog's limit.
     pub overdraft_bytes: u64,
+    /// The copies that consumers prefetch while deliveries are short of memory.
+    pub copy_bytes: u64,
     /// The limit on the loan that the tail cache takes from `held_bytes`, less the bytes in use
     /// there. The loan keeps entries that a consumer is about to read.
     pub tail_loan_bytes: u64,
@@ -175,26 +179,39 @@ impl BacklogLimit {
     }
 }
 
-/// [`MemoryLimits::held_bytes`], which the backlog shares with the deliveries of durable topics and the
-/// tracking of entries, and the part that each can rely on.
+/// Bytes for the two kinds of state that the broker keeps in [`MemoryLimits::held_bytes`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateBytes {
+    /// For the tracking of single entries.
+    pub tracking: u64,
+    /// For the ids of idempotent sends.
+    pub ids: u64,
+}
+
+/// [`MemoryLimits::held_bytes`], which has four uses: the backlog, deliveries, tracking and ids.
+///
+/// None can take memory back from another, so each grows only into what the others leave.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HeldLimit(pub(crate) u64);
+pub(crate) struct HeldLimit {
+    pub(crate) bytes: u64,
+    /// What each use can have, whatever the others do.
+    pub(crate) floor: u64,
+}
 
 impl HeldLimit {
-    pub(crate) fn backlog_min(self) -> u64 {
-        self.0 / 4
-    }
+    pub(crate) const NONE: HeldLimit = HeldLimit {
+        bytes: u64::MAX / 2,
+        floor: u64::MAX / 8,
+    };
 
-    pub(crate) fn deliveries_min(self) -> u64 {
-        self.0 / 8
-    }
-
-    pub(crate) fn copies(self) -> u64 {
-        self.0 / 16
+    /// Returns the room of one use, given what the three others claim.
+    pub(crate) fn room_beside(self, claims: [u64; 3]) -> u64 {
+        let taken = claims.iter().map(|&it| it.max(self.floor)).sum();
+        self.bytes.saturating_sub(taken).max(self.floor)
     }
 
     pub(crate) fn deliveries_max(self) -> u64 {
-        self.0 / 8 * 5
+        self.bytes / 8 * 5
     }
 }
 
@@ -229,6 +246,19 @@ mod tests {
         }
         assert_eq!(shares[..3], [7_000, 200, 160]);
         assert!(LIMIT.has_room(used, 0, 100), "{used}");
+    }
+
+    #[test]
+    fn uses_that_grow_in_turn_stay_within_the_held_memory() {
+        let limit = HeldLimit {
+            bytes: 100,
+            floor: 8,
+        };
+        let first = limit.room_beside([0; 3]).min(50);
+        let second = limit.room_beside([first, 0, 0]);
+        let third = limit.room_beside([first, second, 0]);
+        let fourth = limit.room_beside([first, second, third]);
+        assert_eq!([first, second, third, fourth], [50, 34, 8, 8]);
     }
 
     #[test]

@@ -25,7 +25,8 @@ use crate::cache::copies::Copies;
 use crate::cache::eviction::{BufKey, EvictionList, Need, NodeId, Read, STALE_NS};
 use crate::cache::keepers::KeeperBudget;
 use crate::cache::limits::{
-    BacklogLimit, COPY_DIVISOR, HeldLimit, LOW_DIVISOR, MemoryLimits, MemoryUse, TAIL_MIN_DIVISOR,
+    BacklogLimit, COPY_DIVISOR, HeldLimit, LOW_DIVISOR, MemoryLimits, MemoryUse, StateBytes,
+    TAIL_MIN_DIVISOR,
 };
 use crate::cache::mapped::MappedBlocks;
 use crate::cache::pool::{
@@ -180,12 +181,13 @@ pub(crate) struct Cache {
     lent_bytes_max: u64,
     /// While no more than this is lent, deliveries are within that and the limits for both kinds of topic.
     lent_bytes_safe: u64,
-    /// The part of `held_max` that subscriptions have taken.
-    tracking_bytes: u64,
-    /// The limit under which the present backlog was accepted, if tracking has lowered it since.
+    /// The parts of `held_max` that the broker claims.
+    state: StateBytes,
+    /// The limit under which the present backlog was accepted, if those claims have lowered it since.
     accepted_max: u64,
     overdraft_bytes: u64,
     copies: Copies,
+    copy_bytes_max: u64,
     /// Deliveries that were refused for lack of memory.
     withheld: u64,
     /// An append was refused and waits for a `Room` event.
@@ -223,13 +225,14 @@ impl Cache {
             unclaimed_bytes: 0,
             backlog_max,
             backlog_bytes_open: backlog_max.open(),
-            held_max: HeldLimit(u64::MAX),
+            held_max: HeldLimit::NONE,
             lent_bytes_max,
             lent_bytes_safe: backlog_max.deliveries().min(lent_bytes_max),
-            tracking_bytes: 0,
+            state: StateBytes::default(),
             accepted_max: 0,
             overdraft_bytes: backlog_max.overdraft(),
             copies: Copies::default(),
+            copy_bytes_max: u64::MAX,
             withheld: 0,
             starved: false,
             spare_bytes: 0,
@@ -247,20 +250,34 @@ impl Cache {
         self.pool.set_limits(limits);
         self.tail_limit.loan_bytes = limits.tail_loan_bytes;
         self.overdraft_bytes = limits.overdraft_bytes;
-        self.set_held_max(HeldLimit(limits.held_bytes));
+        self.copy_bytes_max = limits.copy_bytes;
+        self.held_max = HeldLimit {
+            bytes: limits.held_bytes,
+            floor: limits.floor_bytes,
+        };
+        self.fit_limits();
     }
 
-    fn set_held_max(&mut self, held_max: HeldLimit) {
-        self.held_max = held_max;
-        let deliveries = (self.held_max.deliveries_min()).min(self.backlog_max.deliveries());
-        self.lent_bytes_safe = deliveries.min(self.lent_bytes_max);
+    /// Updates the thresholds below which appends and deliveries need no exact check.
+    fn fit_limits(&mut self) {
+        let limit = self.backlog_limit_beside(0);
+        self.backlog_bytes_open = limit.open();
+        self.lent_bytes_safe =
+            (self.held_max.floor.min(limit.deliveries())).min(self.lent_bytes_max);
     }
 
-    pub(crate) fn set_tracking_bytes(&mut self, bytes: u64) {
-        self.accepted_max = self.accepted_bytes_max().min(self.backlog_bytes / 7 * 8);
-        self.tracking_bytes = bytes;
-        let left = self.held_max.0.saturating_sub(bytes);
-        self.backlog_bytes_open = BacklogLimit(left.min(self.backlog_max.0)).open();
+    /// See [`crate::Log::claim_state`].
+    pub(crate) fn claim_state(&mut self, claims: StateBytes) -> StateBytes {
+        if claims != self.state {
+            self.accepted_max = self.accepted_bytes_max().min(self.backlog_need());
+            self.state = claims;
+            self.fit_limits();
+        }
+        let (backlog, lent) = (self.backlog_claim(), self.pool.lent_stored_bytes());
+        StateBytes {
+            tracking: self.held_max.room_beside([backlog, lent, claims.ids]),
+            ids: self.held_max.room_beside([backlog, lent, claims.tracking]),
+        }
     }
 
     #[inline]
@@ -518,7 +535,8 @@ impl Cache {
         if self.eviction.accessed_tail_bytes() <= max
             && self.eviction.is_oldest_tail_awaited(|key| next(key)?.node)
         {
-            let held = self.backlog_with(self.tracking_bytes + self.reserves.memory_bytes());
+            let state = self.state.tracking + self.state.ids;
+            let held = self.backlog_with(state + self.reserves.memory_bytes());
             max += self.tail_limit.loan_beside(held);
         }
         (self.eviction.oldest_tail()).filter(|_| self.eviction.tail_bytes() > max)
@@ -575,25 +593,45 @@ impl Cache {
         used.wrapping_add(bytes)
     }
 
-    /// Returns the size of the backlog and its limit, which falls while deliveries hold memory.
+    /// Returns the size of the backlog and its limit, which falls while the other uses hold memory.
     pub(crate) fn backlog_memory(&self) -> (u64, u64) {
-        let taken = self.pool.lent_stored_bytes() + self.tracking_bytes;
-        let left = self.held_max.0.saturating_sub(taken);
-        let limit = left.max(self.held_max.backlog_min());
-        (self.backlog_bytes, limit.min(self.backlog_max.0))
+        (self.backlog_bytes, self.backlog_limit().0)
     }
 
+    /// See [`crate::Log::backlog_max`].
     pub(crate) fn backlog_max(&self) -> BacklogLimit {
-        self.backlog_max
+        BacklogLimit(self.backlog_limit_beside(0).0.max(self.accepted_max))
+    }
+
+    /// Returns the largest limit that fits with its overdraft, while deliveries hold `lent` bytes.
+    fn backlog_limit_beside(&self, lent: u64) -> BacklogLimit {
+        let room = (self.held_max).room_beside([lent, self.state.tracking, self.state.ids]);
+        let limit = (room / 5 * 4).max(room.saturating_sub(self.overdraft_bytes));
+        BacklogLimit(limit.min(self.backlog_max.0))
+    }
+
+    fn overdraft_of(&self, limit: BacklogLimit) -> u64 {
+        limit.overdraft().min(self.overdraft_bytes)
+    }
+
+    /// Returns the limit under which the backlog would just reach its reserve.
+    fn backlog_need(&self) -> u64 {
+        self.backlog_bytes / 7 * 8
+    }
+
+    /// Returns what the other uses must leave to the backlog, so that the entries in it can drain.
+    fn backlog_claim(&self) -> u64 {
+        let limit = BacklogLimit(self.accepted_bytes_max().min(self.backlog_need()));
+        (limit.0 + self.overdraft_of(limit)).max(self.backlog_bytes)
     }
 
     /// See [`crate::Shortage::accepted_limit`].
     fn accepted_bytes_max(&self) -> u64 {
-        self.backlog_memory().1.max(self.accepted_max)
+        self.backlog_limit().0.max(self.accepted_max)
     }
 
     fn backlog_limit(&self) -> BacklogLimit {
-        BacklogLimit(self.backlog_memory().1)
+        self.backlog_limit_beside(self.pool.lent_stored_bytes())
     }
 
     /// Returns whether a topic that holds `held` of the backlog may add `bytes`.
@@ -644,12 +682,8 @@ impl Cache {
                 self.backlog_limit().deliveries(),
             );
         }
-        let taken = self.backlog_bytes + self.tracking_bytes;
-        let left = self.held_max.0.saturating_sub(taken);
-        let limit = left.clamp(
-            self.held_max.deliveries_min(),
-            self.held_max.deliveries_max(),
-        );
+        let others = [self.backlog_claim(), self.state.tracking, self.state.ids];
+        let limit = (self.held_max.room_beside(others)).min(self.held_max.deliveries_max());
         (self.pool.lent_stored_bytes(), limit)
     }
 
@@ -675,7 +709,7 @@ impl Cache {
         let reserve = match home {
             Home::Disk => (self.tail_limit.own_bytes)
                 .saturating_add(self.pool.large_read_bytes_max())
-                .saturating_add(self.held_max.deliveries_min()),
+                .saturating_add(self.held_max.floor),
             Home::Memory => self.backlog_limit().deliveries_reserve(),
         };
         let has_room = used <= limit || (may_use_reserve && used - limit <= reserve);
@@ -692,6 +726,7 @@ impl Cache {
     ) -> Result<(), Refused> {
         self.pool.poll_lent();
         self.credit_recycled(events);
+        self.accepted_max = self.accepted_max.min(self.backlog_need());
         if self.backlog_admits(held, bytes) {
             return Ok(());
         }
@@ -712,7 +747,7 @@ impl Cache {
     #[inline]
     pub(crate) fn credit_recycled(&mut self, events: &mut Events) {
         self.backlog_bytes -= self.pool.take_recycled_backlog();
-        if self.starved && self.backlog_bytes < self.backlog_max.resume_below() {
+        if self.starved && self.backlog_bytes < self.backlog_limit().resume_below() {
             self.starved = false;
             events.push_back(LogEvent::Room);
         }

@@ -14,7 +14,7 @@ use pelton_ordered::OrderedMap;
 use pelton_rings::{LentMemory, lent_words};
 
 use super::buffer::EntryBuf;
-use super::limits::{BacklogLimit, HeldLimit};
+use super::limits::BacklogLimit;
 use super::pool::{CLASS_GROW_MAX, class_bytes, shared_charge};
 use super::record::{Origin, SharedBlock};
 use super::{BufKind, Cache, Home, Spare};
@@ -191,7 +191,7 @@ impl Cache {
 
     fn change_limits(&mut self, change: impl Fn(u64) -> u64) {
         self.backlog_max = BacklogLimit(change(self.backlog_max.0));
-        self.set_held_max(HeldLimit(change(self.held_max.0)));
-        self.set_tracking_bytes(self.tracking_bytes);
+        self.held_max.bytes = change(self.held_max.bytes);
+        self.fit_limits();
     }
 }

@@ -21,13 +21,14 @@ impl Shortage<'_> {
     /// Returns the rule for the entries that may exceed that limit.
     #[must_use]
     pub fn overdraft(self) -> SharedMemoryLimit {
-        self.accepted_limit().with_overdraft(self.0.overdraft_bytes)
+        let limit = self.accepted_limit();
+        limit.with_overdraft(self.0.overdraft_of(limit))
     }
 
     /// Returns the bytes that a consumer may prefetch.
     #[must_use]
     pub fn prefetch_share(self) -> u64 {
-        self.0.copies.share(self.0.held_max.copies())
+        self.0.copies.share(self.0.copy_bytes_max)
     }
 
     /// Returns a buffer that has only the entries in `slots`, unless that would save little memory.

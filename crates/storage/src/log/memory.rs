@@ -1,7 +1,7 @@
 //! The memory that entries take, and the decisions that depend on it.
 
 use crate::cache::Home;
-use crate::cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse};
+use crate::cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse, StateBytes};
 use crate::cache::shortage::Shortage;
 use crate::entry::TopicSlot;
 use crate::log::Log;
@@ -25,13 +25,17 @@ impl Log {
 
     /// Returns [`crate::Options::tracking_bytes`] and [`crate::Options::id_bytes`].
     #[must_use]
-    pub fn tracking_limits(&self) -> (u64, u64) {
-        (self.options.tracking_bytes, self.options.id_bytes)
+    pub fn state_limits(&self) -> StateBytes {
+        StateBytes {
+            tracking: self.options.tracking_bytes,
+            ids: self.options.id_bytes,
+        }
     }
 
-    /// Takes the memory of tracked entries and of ids out of [`MemoryLimits::held_bytes`].
-    pub fn set_tracking_bytes(&mut self, bytes: u64) {
-        self.topics.cache_mut().set_tracking_bytes(bytes);
+    /// Keeps the backlog and deliveries out of the memory that tracking and ids claim. Returns how much each of
+    /// those two may have now.
+    pub fn claim_state(&mut self, claims: StateBytes) -> StateBytes {
+        self.topics.cache_mut().claim_state(claims)
     }
 
     /// Recycles all buffers that deliveries have dropped. A turn checks only a few, so an idle log
@@ -111,7 +115,8 @@ impl Log {
         self.topics.cache_mut().replace_unclaimed(old, new);
     }
 
-    /// Returns the configured limit of that backlog.
+    /// Returns the limit of that backlog for decisions that drop or refuse entries. Unlike the one for waits, it
+    /// does not fall while deliveries hold memory, and never below what the backlog has.
     #[must_use]
     pub fn backlog_max(&self) -> crate::BacklogLimit {
         self.topics.cache().backlog_max()

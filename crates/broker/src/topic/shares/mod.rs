@@ -69,7 +69,7 @@ pub(super) struct Shares {
 
 /// The backlog's memory by kind, in bytes. What is dropped already and only awaits the next trim is left out.
 struct Census {
-    /// The present limit, which falls while durable topics hold memory, and the configured one. Only
+    /// The present limit, which falls while deliveries hold memory, and [`Log::backlog_max`]. Only
     /// waits depend on the first. What is dropped or refused follows the second.
     limit: BacklogLimit,
     stated: BacklogLimit,

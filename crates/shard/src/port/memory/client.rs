@@ -47,7 +47,9 @@ impl Budget {
             entry_bytes: 0,
             log: MemoryLimits {
                 held_bytes: bytes,
+                floor_bytes: bytes / 4,
                 overdraft_bytes: bytes,
+                copy_bytes: bytes,
                 tail_loan_bytes: 0,
                 large_read_bytes: bytes,
                 free_bytes: bytes,

@@ -11,6 +11,7 @@ use crate::common::{LONG, Wakes, receive, stats_of};
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 use crate::snapshot::Stats;
+use crate::volume::volume;
 
 /// Each entry occupies a 64 KiB block, so a full window needs twice the memory allowed for
 /// deliveries.
@@ -83,7 +84,11 @@ fn a_stalled_backlog_consumer_does_not_block_other_reads() {
 #[test]
 fn stalled_readers_of_a_memory_topic_block_no_producer_and_hold_a_bounded_amount() {
     const LIMIT: usize = 8 << 20;
-    for (bytes, per_reader) in [(2_000, 2_500), (60_000, 100), (500_000, 12)] {
+    for (bytes, per_reader) in [
+        volume((8_000, 625), (2_000, 2_500)),
+        (60_000, 100),
+        (500_000, 12),
+    ] {
         let builder = Engine::in_memory().memory_backlog_bytes(LIMIT as u64);
         let engine = builder.shards(1).open().unwrap();
         let topic = engine.topic("t").open().unwrap();

@@ -16,6 +16,7 @@ use pelton::{Engine, InitialPosition, Message, Sender, SubscriptionKind, Topic};
 use super::sends::tiny_quota;
 use crate::common::{LONG, check_seeds_on, seeds};
 use crate::fixture::{Fixture, letters};
+use crate::volume::volume;
 
 const OK: Result<(), JobError> = Ok(());
 const SECOND: Duration = Duration::from_secs(1);
@@ -271,12 +272,17 @@ fn two_workers_in_a_cycle_drain_a_small_memory() {
 
 #[test]
 fn two_workers_in_a_cycle_drain_a_memory_that_bursts_keep_full() {
-    drain_a_full_memory(2, 16 << 20, 5_000, 500);
+    drain_a_full_memory(
+        2,
+        volume(4, 16) << 20,
+        volume(1_250, 5_000),
+        volume(125, 500),
+    );
 }
 
 #[test]
 fn three_workers_in_a_cycle_drain_a_full_memory() {
-    drain_a_full_memory(3, 16 << 20, 3_500, 1);
+    drain_a_full_memory(3, volume(4, 16) << 20, volume(875, 3_500), 1);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use pelton::stats::Counter;
 use pelton::{Durability, Engine, Sender};
 
 use super::*;
+use crate::volume::volume;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -289,7 +290,10 @@ fn jobs_with_follow_ups_drain_a_full_memory_topic() {
         (4, 0, 100, 1, 100),
         (4, 0, 14, 1, 14),
     ] {
-        let mut f = Fixture::subscribed(Engine::simulated(1).memory_backlog_bytes(4 << 20), Memory);
+        // Small jobs take most of the time, because so many fit.
+        let limit_mib = if bytes < 1_000 { volume(1, 4) } else { 4 };
+        let world = Engine::simulated(1).memory_backlog_bytes(limit_mib << 20);
+        let mut f = Fixture::subscribed(world, Memory);
         let workers = f.workers(|it| match keys {
             0 => it.concurrency(concurrency),
             _ => it.concurrency(concurrency).by_key(),

@@ -12,7 +12,8 @@ from with_ctypes import FOREVER, Message, call, lib, opened
 
 INVALID = 4
 OPTIONAL = re.compile(
-    r".* (error|options|attributes|context|outcome)"
+    r".* (error|options|attributes|context|outcome|retried)"
+    r"|pelton_topic_retry_now (key|position)|pelton_topic_peek (key|from)|pelton_topic_set_key_rate rate"
     r"|pelton_(send.*|claim_commit) receipt|.*(receipt|store).* position|pelton_message_drop message"
 )
 
@@ -49,6 +50,8 @@ VALID = {
 def argument(function, kind, name, null):
     if name == null or OPTIONAL.fullmatch(f"{function} {name}"):
         return None
+    if name == "key_size" and OPTIONAL.fullmatch(f"{function} key"):
+        return c_size_t(0)
     return VALID.get(kind, zeroed()) if "*" in kind else c_uint64(1)
 
 

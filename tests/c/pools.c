@@ -77,8 +77,67 @@ static void keys_have_limits(void) {
     close_queue(q);
 }
 
+static pelton_message next_job(pelton_pool *pool, const char *text) {
+    pelton_message job = {0};
+    OK(pelton_pool_recv(pool, HOUR, &job, &error));
+    check(equals(job.data, job.size, text), text, __FILE__, __LINE__);
+    return job;
+}
+
+static void a_key_is_steered(void) {
+    const queue q = open_queue(NULL, NULL);
+    pelton_pool *pool = NULL;
+    const char *const options[] = {"key_concurrency", "1", "redelivery_backoff", "1h,1h", NULL};
+    OK(pelton_pool_open(q.topic, "w", options, &pool, &error));
+    OK(pelton_topic_set_key_paused(q.topic, "w", "a", 1, PELTON_FOREVER, &error));
+    OK(pelton_topic_set_key_concurrency(q.topic, "w", "a", 1, 3, &error));
+    OK(pelton_topic_set_key_rate(q.topic, "w", "a", 1, "1/1h,2", &error));
+    INVALID("10/1s", pelton_topic_set_key_rate(q.topic, "w", "a", 1, "5", &error));
+    FAILS(PELTON_REFUSED, "keyed",
+          pelton_topic_set_key_paused(q.topic, "billing", "a", 1, HOUR, &error));
+    const pelton_attributes keyed = {.size = sizeof keyed, .key = "a", .key_size = 1};
+    const pelton_position first = store(q, "first", &keyed);
+    const pelton_position second = store(q, "second", &keyed);
+    store(q, "third", &keyed);
+    store(q, "free", NULL);
+    pelton_message job = next_job(pool, "free");
+    OK(pelton_ack(&job));
+
+    char *json = NULL;
+    char next[64];
+    CHECK(snprintf(next, sizeof next, "%llu:%llu:0", (unsigned long long)second.ledger,
+                   (unsigned long long)second.entry) > 0);
+    OK(pelton_topic_peek(q.topic, "w", "a", 1, NULL, 1, &json, &error));
+    CHECK(strstr(json, next) != NULL && contained(json, "\"payload\":\"first\""));
+    OK(pelton_topic_peek(q.topic, "w", NULL, 0, next, 9, &json, &error));
+    CHECK(strstr(json, "first") == NULL && contained(json, "\"next\":null"));
+    INVALID("`next`", pelton_topic_peek(q.topic, "w", NULL, 0, "x", 9, &json, &error));
+
+    OK(pelton_topic_set_key_paused(q.topic, "w", "a", 1, 0, &error));
+    pelton_message failing = next_job(pool, "first");
+    pelton_message running = next_job(pool, "second");
+    CHECK(pelton_pool_recv(pool, MILLISECOND, &job, NULL) == PELTON_AGAIN);
+    OK(pelton_topic_set_key_rate(q.topic, "w", "a", 1, NULL, &error));
+    job = next_job(pool, "third");
+    OK(pelton_ack(&job));
+    OK(pelton_ack(&running));
+    OK(pelton_nack(&failing));
+
+    uint64_t retried = 0;
+    OK(pelton_topic_set_paused(q.topic, "w", PELTON_FOREVER, &error));
+    INVALID("either", pelton_topic_retry_now(q.topic, "w", "a", 1, &first, &retried, &error));
+    OK(pelton_topic_retry_now(q.topic, "w", NULL, 0, &first, &retried, &error));
+    CHECK(retried == 1 && pelton_pool_recv(pool, MILLISECOND, &job, NULL) == PELTON_AGAIN);
+    OK(pelton_topic_set_paused(q.topic, "w", MILLISECOND, &error));
+    job = next_job(pool, "first");
+    OK(pelton_ack(&job));
+    pelton_pool_close(pool);
+    close_queue(q);
+}
+
 int main(void) {
     workers_share_the_jobs();
     keys_have_limits();
+    a_key_is_steered();
     return 0;
 }

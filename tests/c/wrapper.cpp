@@ -158,6 +158,25 @@ void a_keyed_pool_keeps_the_order_across_a_retry(const pelton::Topic &topic) {
     assert(throws(PELTON_CLOSED, "", [&] { return other.recv(); }));
 }
 
+void a_key_is_steered(const pelton::Topic &topic) {
+    auto pool = topic.pool("w", {.kind = pelton::Kind::KeyShared,
+                                 .more = {{"redelivery_backoff", "1h,1h"}}});
+    topic.set_key_paused("w", "a", pelton::forever);
+    topic.set_key_rate("w", "a", "1/1h");
+    topic.set_key_concurrency("w", "a", 2);
+    const auto position = topic.sender().store("job", {.key = "a"});
+    assert(!pool.recv(1ms) && has(topic.peek("w", 9, "a"), "job"));
+    assert(!has(topic.peek("w", 9, "b"), "job"));
+    topic.set_key_paused("w", "a", pelton::no_wait);
+    pool.recv().nack();
+    assert(topic.retry_now("w", "b") == 0 && topic.retry_now("w") == 1 && !pool.recv(1ms));
+    topic.set_key_rate("w", "a", {});
+    pool.recv().nack();
+    topic.set_paused("w", 1ms);
+    assert(topic.retry_now_at("w", position) == 1);
+    pool.recv().ack();
+}
+
 void a_control_socket_lasts_as_long_as_its_engine() {
     {
         auto inside = pelton::Engine::open("inside", {.control = true, .flight_recorder = true});
@@ -220,6 +239,7 @@ int main() try {
     a_deadline_that_has_passed_is_still_a_deadline(engine.topic("deadlines"));
     a_late_subscriber_gets_the_latest_value(engine);
     a_keyed_pool_keeps_the_order_across_a_retry(engine.topic("keyed"));
+    a_key_is_steered(engine.topic("steered"));
     a_stop_ends_a_consumer_and_a_pool(engine.topic("stopped"));
     a_sender_reaches_every_partition(engine);
     a_prepared_engine_takes_a_reserve();

@@ -21,7 +21,8 @@
 //! | [`fake`] | the in-memory metadata store of simulations and tests |
 //! | `api` | events, requests, policies and statistics |
 //! | [`probes`] | USDT probes, with the feature `usdt` |
-//! | [`keys`] | Key_Shared hash ownership and ordering; the fair queue of keyed pools |
+//! | [`keys`] | Key_Shared hash ownership and ordering; the fair queue of keyed pools, and the overrides of their keys |
+//! | `pause` | the pause of a subscription or a key |
 #![forbid(unsafe_code)]
 
 mod api;
@@ -37,6 +38,7 @@ mod isolation;
 pub mod keys;
 mod metadata;
 mod metrics;
+mod pause;
 pub mod probes;
 mod rate_limit;
 mod rebuild;

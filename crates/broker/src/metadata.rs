@@ -13,9 +13,9 @@ use pelton_ordered::OrderedMap;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letters, MetaOp,
-    NEXT_KEY_PREFIX, OpenProducer, Options, Policy, Request, RequestId, RestoreError, Subscribe,
-    SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
+    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, KeyOverride,
+    Letters, MetaOp, NEXT_KEY_PREFIX, OpenProducer, Options, Pause, Policy, Request, RequestId,
+    RestoreError, Subscribe, SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::ids::SubId;
 
@@ -42,11 +42,14 @@ pub(crate) enum Change {
         key: SubKey,
         initial: InitialPosition,
     },
-    Unsubscribe(SubId),
+    /// With the keys of the records of its overrides.
+    Unsubscribe(SubId, Vec<String>),
     /// A policy, and its overridden fields.
     Policy(TopicId, Arc<Policy>, BTreeSet<String>),
     SubscriptionRate(SubId, Option<DispatchRate>),
-    Paused(SubId, bool),
+    Paused(SubId, Pause),
+    /// Replaces or removes the overrides of these hashes.
+    Keys(SubId, Vec<(u32, Option<KeyOverride>)>),
     /// Sets the limit that a consumer has asked for, and attaches the consumer.
     KeepNewest(SubId, KeepNewest, Box<Subscribe>),
     Properties(SubId, SubscriptionProperties),
@@ -69,7 +72,7 @@ pub(crate) enum Change {
 }
 
 /// A key and its new value.
-type Write = (String, Option<Vec<u8>>);
+pub(crate) type Write = (String, Option<Vec<u8>>);
 
 /// Requests in order of arrival.
 pub(crate) type RequestQueue = VecDeque<(RequestId, Request)>;
@@ -201,21 +204,15 @@ impl Metadata {
         self.begin(id, name, writes, change, Written::Amendment(value))
     }
 
-    pub(crate) fn delete_topic(
+    /// Writes other records than that of the topic `name`, or removes any.
+    pub(crate) fn write(
         &mut self,
         id: RequestId,
         name: &str,
-        amendments: u32,
+        writes: Vec<Write>,
         change: Change,
     ) -> Effect {
-        let writes = topic_removals(name, amendments).collect();
         self.begin(id, name, writes, change, Written::Nothing)
-    }
-
-    pub(crate) fn delete_records(&mut self, id: RequestId, topics: &[(String, u32)]) -> Effect {
-        let writes = topics.iter().flat_map(|it| topic_removals(&it.0, it.1));
-        let change = Change::DeleteRecords;
-        self.begin(id, ENGINE_NAME, writes.collect(), change, Written::Nothing)
     }
 
     pub(crate) fn has_engine_rate(&self, rate: DispatchRate) -> bool {
@@ -264,10 +261,18 @@ impl Metadata {
         &mut self,
         id: RequestId,
         name: &str,
-        writes: Vec<Write>,
-        change: Change,
+        mut writes: Vec<Write>,
+        mut change: Change,
         written: Written,
     ) -> Effect {
+        // The overrides of keys come and go with their subscription.
+        match &mut change {
+            Change::NewTopic(record, _) => {
+                writes.extend(record.key_records().map(|(key, value)| (key, Some(value))));
+            }
+            Change::Unsubscribe(_, keys) => writes.extend(removals(std::mem::take(keys))),
+            _ => {}
+        }
         self.hold(name);
         self.last_token += 1;
         let (token, name) = (self.last_token, name.to_owned());
@@ -375,8 +380,8 @@ fn amendment_removals(topic: &str, count: u32) -> impl Iterator<Item = Write> {
     (0..count).map(|number| (Amendment::key(topic, number), None))
 }
 
-fn topic_removals(topic: &str, amendments: u32) -> impl Iterator<Item = Write> {
-    amendment_removals(topic, amendments).chain([(format!("{TOPIC_PREFIX}{topic}"), None)])
+pub(crate) fn removals(keys: Vec<String>) -> Vec<Write> {
+    keys.into_iter().map(|key| (key, None)).collect()
 }
 
 #[cfg(test)]

@@ -110,6 +110,12 @@ impl RebuiltMetadata {
                 _ => nameless.push((shard, topic)),
             }
         }
+        // A description lacks the overrides of keys, so those that are stored stay.
+        let stored = self.topics.values().flat_map(|it| &it.subscriptions);
+        let overrides = OrderedMap::from_iter(stored.map(|it| (it.key, it.key_overrides.clone())));
+        for sub in described.iter_mut().flat_map(|it| &mut it.0.subscriptions) {
+            sub.key_overrides = overrides.get(&sub.key).cloned().unwrap_or_default();
+        }
         self.topics
             .retain(|_, it| !outdated.contains(&(it.shard, it.key)));
         // After a crash during a move, two logs describe the topic. The one in use has got further.
@@ -223,7 +229,7 @@ impl RebuiltMetadata {
     /// Returns all keys and values.
     pub fn records(&self) -> impl Iterator<Item = (String, Vec<u8>)> {
         let topics = self.topics.values();
-        let topics = topics.map(|it| (format!("{TOPIC_PREFIX}{}", it.name), it.encode()));
+        let topics = topics.flat_map(TopicRecord::all_records);
         self.others.clone().into_iter().chain(topics)
     }
 }

@@ -795,6 +795,69 @@ void pelton_server_close(pelton_server *server);
 // Describes a status in a static string. The text of a `pelton_error` is more specific.
 const char *pelton_status_text(int32_t status);
 
+// Pauses a subscription for `time_ns`, or with `PELTON_FOREVER` until it is resumed. A time of 0 resumes it.
+pelton_status pelton_topic_set_paused(const pelton_topic *topic,
+                                      const char *subscription,
+                                      uint64_t time_ns,
+                                      pelton_error **error);
+
+// Like `pelton_topic_set_paused`, for one key of a keyed pool. Its running jobs go on.
+//
+// `key` must point to `key_size` bytes.
+pelton_status pelton_topic_set_key_paused(const pelton_topic *topic,
+                                          const char *subscription,
+                                          const void *key,
+                                          size_t key_size,
+                                          uint64_t time_ns,
+                                          pelton_error **error);
+
+// Gives one key of a keyed pool its own `rate`, in the form of the option `key_rate`. Null removes it.
+//
+// `key` must point to `key_size` bytes.
+pelton_status pelton_topic_set_key_rate(const pelton_topic *topic,
+                                        const char *subscription,
+                                        const void *key,
+                                        size_t key_size,
+                                        const char *rate,
+                                        pelton_error **error);
+
+// Gives one key of a keyed pool its own limit on the `jobs` that run at once. 0 removes it. The key's jobs
+// run in order only while its limit is 1.
+//
+// `key` must point to `key_size` bytes.
+pelton_status pelton_topic_set_key_concurrency(const pelton_topic *topic,
+                                               const char *subscription,
+                                               const void *key,
+                                               size_t key_size,
+                                               uint32_t jobs,
+                                               pelton_error **error);
+
+// Makes the jobs due that are in backoff or postponed: those with `key`, or the one at `position`, or all if
+// both are null. They keep their attempts. `retried`, which may be null, gets their number.
+//
+// `key` must be null, or point to `key_size` bytes.
+pelton_status pelton_topic_retry_now(const pelton_topic *topic,
+                                     const char *subscription,
+                                     const void *key,
+                                     size_t key_size,
+                                     const pelton_position *position,
+                                     uint64_t *retried,
+                                     pelton_error **error);
+
+// Returns up to `count` unacknowledged messages, only those with `key` unless that is null, and delivers none.
+// The JSON object has `messages`, as `pelton peek --json` shows them, and `next`. That is null on the last
+// page, and otherwise the `from` of the next. For the first page, `from` is null.
+//
+// `key` must be null, or point to `key_size` bytes.
+pelton_status pelton_topic_peek(const pelton_topic *topic,
+                                const char *subscription,
+                                const void *key,
+                                size_t key_size,
+                                const char *from,
+                                uint32_t count,
+                                char **json,
+                                pelton_error **error);
+
 // Creates a signal that has not been given.
 pelton_status pelton_stop_open(pelton_stop **stop, pelton_error **error);
 

@@ -864,6 +864,51 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
         return static_cast<Cancellation>(outcome);
     }
 
+    // A time of `forever` pauses until the next call, and `no_wait` resumes.
+    void set_paused(const std::string &subscription, Duration time) const {
+        detail::run(pelton_topic_set_paused, get(), detail::c_str(subscription), time.ns());
+    }
+    void set_key_paused(const std::string &subscription, std::string_view key,
+                        Duration time) const {
+        detail::run(pelton_topic_set_key_paused, get(), detail::c_str(subscription), key.data(),
+                    key.size(), time.ns());
+    }
+    // No rate, or 0 jobs, gives the key the limit of its pool again. A rate is as in "100/1m,5".
+    void set_key_rate(const std::string &subscription, std::string_view key,
+                      const std::optional<std::string> &rate) const {
+        detail::run(pelton_topic_set_key_rate, get(), detail::c_str(subscription), key.data(),
+                    key.size(), rate ? detail::c_str(*rate) : nullptr);
+    }
+    void set_key_concurrency(const std::string &subscription, std::string_view key,
+                             std::uint32_t jobs) const {
+        detail::run(pelton_topic_set_key_concurrency, get(), detail::c_str(subscription),
+                    key.data(), key.size(), jobs);
+    }
+
+    // Returns the number of jobs that were in backoff, and are due now.
+    std::uint64_t retry_now(const std::string &subscription,
+                            const std::optional<std::string> &key = {}) const {
+        std::uint64_t retried = 0;
+        detail::run(pelton_topic_retry_now, get(), detail::c_str(subscription),
+                    key ? key->data() : nullptr, key ? key->size() : 0, nullptr, &retried);
+        return retried;
+    }
+    std::uint64_t retry_now_at(const std::string &subscription, Position position) const {
+        std::uint64_t retried = 0;
+        detail::run(pelton_topic_retry_now, get(), detail::c_str(subscription), nullptr,
+                    std::size_t{0}, &position, &retried);
+        return retried;
+    }
+
+    // Returns a page of unacknowledged messages as JSON. `from` is the `next` of the previous one.
+    std::string peek(const std::string &subscription, std::uint32_t count,
+                     const std::optional<std::string> &key = {},
+                     const std::optional<std::string> &from = {}) const {
+        return detail::text(pelton_topic_peek, get(), detail::c_str(subscription),
+                            key ? key->data() : nullptr, key ? key->size() : 0,
+                            from ? detail::c_str(*from) : nullptr, count);
+    }
+
     std::string policy() const { return detail::text(pelton_topic_policy, get()); }
     void update_policy(const std::string &json) const {
         detail::run(pelton_topic_update_policy, get(), detail::c_str(json));

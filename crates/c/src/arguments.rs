@@ -42,6 +42,10 @@ impl<'a> Text<'a> {
         text.to_str().map_err(invalid)
     }
 
+    pub(crate) fn optional_utf8(self, name: &str) -> Outcome<Option<&'a str>> {
+        (!self.0.is_null()).then(|| self.utf8(name)).transpose()
+    }
+
     pub(crate) fn path(self, name: &str) -> Outcome<&'a Path> {
         match required(self.c_str(), name)?.to_bytes() {
             [] => Err(Failure::invalid(format_args!("`{name}` is empty"))),

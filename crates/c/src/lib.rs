@@ -53,6 +53,7 @@ mod sender;
 mod server;
 mod slot;
 mod status;
+mod steering;
 mod stop;
 mod strings;
 mod topic;

@@ -4,17 +4,19 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use pelton_ordered::OrderedMap;
-use pelton_shard::broker::{FoundTopic, InitialPosition, TopicStats};
+use pelton_shard::broker::{FoundTopic, InitialPosition, SubscriptionOp, TopicStats};
 use pelton_shard::{Caller as _, ShardCall, ShardStats, Trace};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::backlog::Jobs;
 use crate::letters::stores;
 use crate::protocol::{Request, Response};
 use crate::report::overview::{self, Overview};
 use crate::report::{
     Backup, Collector, Measured, RATE_NS_MIN, Selection, Snapshots, explain, peek, stats, total,
 };
+use crate::retry::retry_now;
 use crate::target::{Target, stopped};
 use crate::timer::Timer;
 
@@ -87,6 +89,39 @@ impl<'a> Answers<'a> {
                 subscription,
                 query,
             } => to_json(peek::backlogs(target, &topic, subscription.as_deref(), &query).await?),
+            Request::Pause {
+                topic,
+                subscription,
+                pause,
+            } => {
+                let op = SubscriptionOp::SetPaused(pause.starting_at(target.now_unix_ms()));
+                to_json(target.change(&topic, &subscription, op).await?)
+            }
+            Request::SetKey {
+                topic,
+                subscription,
+                key,
+                change,
+            } => {
+                let op = SubscriptionOp::SetKey(
+                    key.into_bytes().into(),
+                    change.starting_at(target.now_unix_ms()),
+                );
+                to_json(target.change(&topic, &subscription, op).await?)
+            }
+            Request::RetryNow {
+                topic,
+                subscription,
+                key,
+                id,
+            } => {
+                let found = target
+                    .call(&topic, ShardCall::find_topic(topic.clone()))
+                    .await?;
+                let jobs = Jobs::of(key.as_deref(), id);
+                let count = retry_now(target, (&topic, found.id), &subscription, jobs).await?;
+                to_json(serde_json::json!({ "retried": count }))
+            }
             Request::Trace {
                 topic,
                 subscription,

@@ -38,6 +38,11 @@ impl<'a> Jobs<'a> {
         Jobs::Key(key.as_ref())
     }
 
+    /// Selects by the position if there is one, or else by the key.
+    pub(crate) fn of(key: Option<&'a str>, position: Option<Position>) -> Jobs<'a> {
+        position.map_or(key.map_or(Jobs::All, Jobs::key), Jobs::At)
+    }
+
     pub(crate) fn key_hash(self) -> Option<u32> {
         match self {
             Jobs::Key(key) => Some(stored_hash(key)),

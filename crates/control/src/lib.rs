@@ -13,6 +13,7 @@
 //! | [`protocol`] | the bytes on the socket |
 //! | [`report`] | the reports, which the admin API shares |
 //! | [`letters`] | listing, returning and discarding dead letters |
+//! | [`retry`] | ends the backoff of some of those messages |
 //! | [`backlog`] | the unacked messages of a subscription, in pages |
 #![forbid(unsafe_code)]
 
@@ -20,6 +21,7 @@ pub mod backlog;
 pub mod letters;
 pub mod protocol;
 pub mod report;
+pub mod retry;
 
 mod answers;
 mod client;

@@ -10,8 +10,8 @@
 
 use std::io::{self, BufRead, Read as _};
 
-use pelton_shard::broker::InitialPosition;
 use pelton_shard::broker::storage::Position;
+use pelton_shard::broker::{InitialPosition, KeyChange, Pause};
 use serde::{Deserialize, Serialize};
 
 use crate::report::letters::Task;
@@ -55,6 +55,26 @@ pub enum Request {
         topic: String,
         subscription: Option<String>,
         query: Query,
+    },
+    /// Pauses or resumes a subscription on all partitions.
+    Pause {
+        topic: String,
+        subscription: String,
+        pause: Pause,
+    },
+    /// Changes the override of a key on all partitions.
+    SetKey {
+        topic: String,
+        subscription: String,
+        key: String,
+        change: KeyChange,
+    },
+    /// [Ends the backoff](crate::retry) of the jobs of an unpartitioned topic: all, or those with a `key` or an `id`.
+    RetryNow {
+        topic: String,
+        subscription: String,
+        key: Option<String>,
+        id: Option<Position>,
     },
     /// The contents of the flight recorder, with the slow messages of all subscriptions or of some.
     Trace {
@@ -117,7 +137,10 @@ impl Request {
 
     /// Returns whether its duration depends on the data, so that it has no time limit.
     pub(crate) fn is_untimed(&self) -> bool {
-        matches!(self, Request::Backup { .. } | Request::DeadLetters { .. })
+        matches!(
+            self,
+            Request::Backup { .. } | Request::DeadLetters { .. } | Request::RetryNow { .. }
+        )
     }
 }
 

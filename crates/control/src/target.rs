@@ -78,6 +78,28 @@ impl Target {
             .unwrap_or_else(|| vec![self.full_name(topic)])
     }
 
+    /// Applies an operation to a subscription on each partition. As in the library, it looks for a partition only
+    /// after it has changed the previous ones, so one that is added meanwhile is found or inherits the change.
+    pub(crate) async fn change(
+        &self,
+        topic: &str,
+        subscription: &str,
+        op: SubscriptionOp,
+    ) -> Result<(), String> {
+        let mut changed = 0;
+        while let rest @ [_, ..] = self.members(topic).get(changed..).unwrap_or_default() {
+            for member in rest {
+                let found = self
+                    .call(member, ShardCall::find_topic(member.clone()))
+                    .await?;
+                let request = Request::Subscription(found.id, subscription.to_owned(), op.clone());
+                self.call(member, ShardCall::from(request)).await?;
+            }
+            changed += rest.len();
+        }
+        Ok(())
+    }
+
     /// Lists a namespace's topics, with a partitioned one in place of its partitions.
     pub(crate) async fn topics(&self, namespace: &str) -> Result<OrderedSet<String>, String> {
         let walk = self.router.walk(
@@ -173,16 +195,7 @@ impl Target {
                 "{topic} has partitions, and an id belongs to one; name it, such as {first}"
             ));
         }
-        for name in &members {
-            let id = self
-                .call(name, ShardCall::find_topic(name.clone()))
-                .await?
-                .id;
-            let rewind =
-                Request::Subscription(id, subscription.into(), SubscriptionOp::Rewind(to.into()));
-            self.call(name, ShardCall::from(rewind)).await?;
-        }
-        Ok(())
+        (self.change(topic, subscription, SubscriptionOp::Rewind(to.into()))).await
     }
 
     pub(crate) async fn backup(&self, to: PathBuf) -> Result<BackupReport, String> {

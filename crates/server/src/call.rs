@@ -6,7 +6,9 @@ use pelton_control::letters::Store;
 use pelton_control::report::letters::Task;
 use pelton_shard::broker::flow::DispatchRate;
 use pelton_shard::broker::storage::{Durability, Encoding};
-use pelton_shard::broker::{InitialPosition, Letter, LetterSource, Letters, SubscriptionOp};
+use pelton_shard::broker::{
+    InitialPosition, KeyChange, Letter, LetterSource, Letters, Pause, SubscriptionOp,
+};
 use pelton_wire::ServerError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -118,6 +120,9 @@ pub(crate) enum Visit {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum SubscriptionChange {
     SetPaused(bool),
+    /// With the end in Unix milliseconds.
+    PauseUntil(u64),
+    SetKey(String, KeyChange),
     SetRate(Option<DispatchRate>),
     SetProperties(Properties),
     SeekToEarliest,
@@ -130,7 +135,11 @@ impl From<SubscriptionChange> for SubscriptionOp {
     fn from(change: SubscriptionChange) -> SubscriptionOp {
         let seek = |to: InitialPosition| SubscriptionOp::Seek(to.into());
         match change {
-            SubscriptionChange::SetPaused(it) => SubscriptionOp::SetPaused(it),
+            SubscriptionChange::SetPaused(it) => SubscriptionOp::SetPaused(it.into()),
+            SubscriptionChange::PauseUntil(it) => SubscriptionOp::SetPaused(Pause::UntilMs(it)),
+            SubscriptionChange::SetKey(key, it) => {
+                SubscriptionOp::SetKey(key.into_bytes().into(), it)
+            }
             SubscriptionChange::SetRate(it) => SubscriptionOp::SetRate(it),
             SubscriptionChange::SetProperties(it) => SubscriptionOp::SetProperties(it),
             SubscriptionChange::SeekToEarliest => seek(InitialPosition::Earliest),

@@ -185,7 +185,7 @@ pub const SUBSCRIPTION_COUNTERS: [(&str, &str, SubscriptionSeries); 3] = [
 pub type JobValue = Get<SubscriptionStats, Option<f64>>;
 
 /// The name, type, help text and value of the families that describe a subscription's jobs.
-pub const JOB_FAMILIES: [(&str, Kind, &str, JobValue); 8] = [
+pub const JOB_FAMILIES: [(&str, Kind, &str, JobValue); 11] = [
     (
         "pelton_subscription_failed_attempts_total",
         Kind::Counter,
@@ -233,6 +233,24 @@ pub const JOB_FAMILIES: [(&str, Kind, &str, JobValue); 8] = [
         Kind::Counter,
         "Time for which keys have waited for tokens, summed over all keys.",
         |sub| Some(sub.keyed_pool?.throttled_us as f64 / 1e6),
+    ),
+    (
+        "pelton_subscription_key_override_throttle_events_total",
+        Kind::Counter,
+        "Those waits of keys that have a rate of their own.",
+        |sub| Some(sub.keyed_pool?.override_throttle_events as f64),
+    ),
+    (
+        "pelton_subscription_key_override_throttled_seconds_total",
+        Kind::Counter,
+        "Time for which keys have waited for tokens of their own rates.",
+        |sub| Some(sub.keyed_pool?.override_throttled_us as f64 / 1e6),
+    ),
+    (
+        "pelton_subscription_paused_keys",
+        Kind::Gauge,
+        "Keys that are paused and have a waiting job.",
+        |sub| Some(sub.keyed_pool?.paused_keys as f64),
     ),
 ];
 

@@ -99,6 +99,17 @@ impl Inherited {
         }
     }
 
+    /// Takes the subscription settings from these partitions alone. Those that are being added must not narrow them.
+    #[must_use]
+    pub fn with_settings_of<'a>(
+        mut self,
+        old: impl IntoIterator<Item = &'a FoundTopic>,
+    ) -> Inherited {
+        self.subscription_settings = None;
+        self.narrow_settings(old.into_iter().map(|it| it.subscription_settings.clone()));
+        self
+    }
+
     /// Returns the first of the existing partitions.
     #[must_use]
     pub fn first(&self) -> Option<&FoundTopic> {

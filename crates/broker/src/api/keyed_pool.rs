@@ -2,6 +2,8 @@
 
 use pelton_flow::DispatchRate;
 
+use crate::keys::KeyChange;
+
 /// The limits that apply to each key of a pool. All pools of a subscription must have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyLimits {
@@ -42,6 +44,23 @@ impl KeyLimits {
     }
 }
 
+impl KeyChange {
+    /// Returns why the change cannot be made to `key`.
+    #[must_use]
+    pub fn fault(self, key: &[u8]) -> Option<&'static str> {
+        if key.len() > usize::from(u16::MAX) {
+            return Some("the key is longer than that of any message");
+        }
+        let mut limits = KeyLimits::default();
+        match self {
+            KeyChange::Rate(rate) => limits.rate = rate,
+            KeyChange::Concurrency(jobs) => limits.concurrency = jobs.unwrap_or(1),
+            KeyChange::Pause(_) => {}
+        }
+        limits.fault()
+    }
+}
+
 /// The keys of a subscription whose consumers are keyed pools.
 ///
 /// The counters start at 0 when the first of those pools opens.
@@ -59,4 +78,10 @@ pub struct KeyedPoolStats {
     pub throttle_events: u64,
     /// Counter: the length of those waits in microseconds, summed over all keys.
     pub throttled_us: u64,
+    /// Counter: the part of `throttle_events` in which the key had a rate of its own.
+    pub override_throttle_events: u64,
+    /// Counter: the same part of `throttled_us`.
+    pub override_throttled_us: u64,
+    /// The keys that are paused and have a waiting job.
+    pub paused_keys: u64,
 }

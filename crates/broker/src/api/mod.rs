@@ -34,6 +34,9 @@ mod unseen;
 mod waits;
 mod write;
 
+pub(crate) use crate::keys::KeyOverride;
+pub use crate::keys::{KeyChange, KeyOverrides};
+pub use crate::pause::Pause;
 pub use ack_set::*;
 pub use attempts::AttemptLimit;
 pub(crate) use attempts::Limits;

@@ -60,6 +60,14 @@ pub enum Why {
         /// The source of the pause. The operator takes precedence.
         by: PausedBy,
     },
+    /// An operator has paused the subscription for a time.
+    #[non_exhaustive]
+    PausedUntil {
+        /// The end of the pause.
+        until_unix_ms: u64,
+        /// The time until then.
+        left_ms: u64,
+    },
     /// The consumer's ring or socket is full.
     Unwritable {
         /// The consumer's name.
@@ -407,6 +415,26 @@ pub enum Why {
         running: u32,
         /// The key's entries that wait for their retry.
         backing_off: u32,
+        /// The key's own concurrency, if that overrides the pool's.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        own_concurrency: Option<u32>,
+    },
+    /// In a keyed pool, a key is paused.
+    #[non_exhaustive]
+    KeyPaused {
+        /// The hash of the key.
+        hash: u16,
+        /// The key, as in [`Why::KeyBusy`].
+        key: Option<String>,
+        /// The key's next entry.
+        #[serde(serialize_with = "as_text")]
+        position: Option<Position>,
+        /// The number of its entries that are known to wait.
+        waiting: u32,
+        /// The end of the pause, if it has one.
+        until_unix_ms: Option<u64>,
+        /// The time until then.
+        left_ms: Option<u64>,
     },
     /// In a keyed pool, a key has used up its rate. Ends with its next token.
     #[non_exhaustive]
@@ -422,6 +450,8 @@ pub enum Why {
         waiting: u32,
         /// The time until the next token.
         next_token_in_us: u64,
+        /// Whether the rate is the key's own, which overrides the pool's.
+        has_own_rate: bool,
     },
     /// In a keyed pool, a key is within its limits and waits for its turn. An earlier reason says
     /// why the whole pool is blocked.
@@ -719,6 +749,9 @@ impl fmt::Display for Why {
                 PausedBy::Policy => "paused by the topic's policy",
                 PausedBy::Operator => "paused by an operator",
             }),
+            Why::PausedUntil { left_ms, .. } => {
+                write!(f, "paused by an operator for another {} s", left_ms.div_ceil(1_000))
+            }
             Why::Unwritable { consumer, .. } => {
                 write!(
                     f,
@@ -866,6 +899,7 @@ impl fmt::Display for Why {
                 waiting,
                 running,
                 backing_off,
+                own_concurrency,
             } => {
                 write!(
                     f,
@@ -878,18 +912,25 @@ impl fmt::Display for Why {
                         "entry {at} ({running} running or ready, {backing_off} in backoff)"
                     ),
                     None => write!(f, "an earlier one ({running} running or ready)"),
-                }
+                }?;
+                own_concurrency.map_or(Ok(()), |it| write!(f, "; its concurrency is overridden to {it}"))
+            }
+            Why::KeyPaused { hash, key, waiting, left_ms, .. } => {
+                write!(f, "{waiting} job(s) {} wait, because it is paused", with_key(*hash, key))?;
+                left_ms.map_or(Ok(()), |it| write!(f, " for another {} s", it.div_ceil(1_000)))
             }
             Why::KeyRateLimited {
                 hash,
                 key,
                 waiting,
                 next_token_in_us,
+                has_own_rate,
                 ..
             } => write!(
                 f,
-                "{waiting} job(s) {} wait for its rate, which has its next token in {:.3} s",
+                "{waiting} job(s) {} wait for its {}rate, which has its next token in {:.3} s",
                 with_key(*hash, key),
+                if *has_own_rate { "overridden " } else { "" },
                 *next_token_in_us as f64 / 1e6
             ),
             Why::KeyQueued {

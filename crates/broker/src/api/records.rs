@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::is_default;
 use super::{
-    DeduplicationLimits, IdWindow, KeepNewest, LetterSource, Policy, SubscriptionProperties,
+    DeduplicationLimits, FoundTopic, IdWindow, KeepNewest, KeyOverride, KeyOverrides, LetterSource,
+    Pause, Policy, SubscriptionProperties,
 };
 
 /// Prefix of the keys of topic records; the topic's name follows.
@@ -103,8 +104,58 @@ impl Amendment {
     }
 }
 
-/// Appends the amendments among stored `records` to the values of their topics, which
-/// [`TopicRecord::decode`] then reads as one.
+/// Follows the name of the topic in the key of a [`KeyRecord`]. It sorts after the digits of amendments.
+const KEY_RECORD_MARK: &str = "\nkey/";
+
+/// The override of one key. Each has a record of its own, so that a change writes no other.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct KeyRecord {
+    /// The [key](SubscriptionRecord::key) of its subscription. A write that has failed can leave a record behind,
+    /// which must not apply to a later subscription of the same name.
+    of: u64,
+    #[serde(rename = "override")]
+    content: KeyOverride,
+}
+
+impl KeyRecord {
+    pub(crate) fn key(topic: &str, subscription: &str, hash: u32) -> String {
+        format!("{TOPIC_PREFIX}{topic}{KEY_RECORD_MARK}{hash:08x}/{subscription}")
+    }
+
+    pub(crate) fn encode(of: u64, content: &KeyOverride) -> Vec<u8> {
+        let content = content.clone();
+        serde_json::to_vec(&KeyRecord { of, content })
+            .expect("strings and numbers serialize to JSON")
+    }
+}
+
+/// What follows a topic's record once it is [joined](join_amendments).
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Addition {
+    Key(KeyRecord),
+    Amendment(Amendment),
+}
+
+impl FoundTopic {
+    /// Returns the keys of all records that are stored for the topic.
+    #[must_use]
+    pub fn record_keys(&self) -> Vec<String> {
+        let topic = &self.name;
+        let mut keys = Vec::from_iter((0..self.amendments).map(|it| Amendment::key(topic, it)));
+        for (name, all) in &self.subscription_settings.key_overrides {
+            keys.extend(
+                all.iter()
+                    .map(|(hash, _)| KeyRecord::key(topic, name, hash)),
+            );
+        }
+        keys.push(format!("{TOPIC_PREFIX}{topic}"));
+        keys
+    }
+}
+
+/// Appends the amendments and the overrides of keys among stored `records` to the values of their topics,
+/// which [`TopicRecord::decode`] then reads as one.
 #[must_use]
 pub fn join_amendments(mut records: Vec<(String, Vec<u8>)>) -> Vec<(String, Vec<u8>)> {
     records.compact_sort();
@@ -117,6 +168,8 @@ pub fn join_amendments(mut records: Vec<(String, Vec<u8>)>) -> Vec<(String, Vec<
         }
         amends
     });
+    // Only a failed write leaves an override without its topic.
+    records.retain(|(key, _)| !key.contains(KEY_RECORD_MARK));
     records
 }
 
@@ -137,6 +190,12 @@ pub struct SubscriptionRecord {
     /// Whether an operator has paused it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// The end of that pause in Unix milliseconds, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_until_ms: Option<u64>,
+    /// The overrides of its keys, which have [records of their own](TopicRecord::key_records).
+    #[serde(skip)]
+    pub key_overrides: KeyOverrides,
     /// The limits of a lossy subscription.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_newest: Option<KeepNewest>,
@@ -153,8 +212,19 @@ impl SubscriptionRecord {
             starts_after: None,
             dispatch_rate: None,
             paused: false,
+            paused_until_ms: None,
+            key_overrides: KeyOverrides::default(),
             keep_newest: None,
             properties: SubscriptionProperties::new(),
+        }
+    }
+
+    /// `pause` must not be relative.
+    pub(crate) fn with_pause(self, pause: Pause) -> Self {
+        Self {
+            paused: pause != Pause::Off,
+            paused_until_ms: pause.until_ms(),
+            ..self
         }
     }
 }
@@ -200,15 +270,22 @@ impl TopicRecord {
     fn parse(value: &[u8]) -> serde_json::Result<Self> {
         let mut json = serde_json::Deserializer::from_slice(value);
         let mut record = Self::deserialize(&mut json)?;
-        let mut amendments = json.into_iter::<Amendment>().peekable();
-        if amendments.peek().is_none() {
+        let mut additions = json.into_iter::<Addition>().peekable();
+        if additions.peek().is_none() {
             return Ok(record);
         }
         let names = record.subscriptions.iter().map(|it| it.name.clone());
         let mut places = OrderedMap::from_iter(names.zip(0_usize..));
         let mut all = Vec::from_iter(record.subscriptions.into_iter().map(Some));
-        for amendment in amendments {
-            let amendment = amendment?;
+        let mut overrides = OrderedMap::<u64, KeyOverrides>::new();
+        for addition in additions {
+            let amendment = match addition? {
+                Addition::Amendment(amendment) => amendment,
+                Addition::Key(KeyRecord { of, content }) => {
+                    overrides.entry(of).or_default().insert(content);
+                    continue;
+                }
+            };
             record.amendments = amendment.number.saturating_add(1);
             match places.get(&amendment.subscription) {
                 Some(&place) if all[place].is_some() => all[place] = amendment.becomes,
@@ -219,6 +296,9 @@ impl TopicRecord {
             }
         }
         record.subscriptions = all.into_iter().flatten().collect();
+        for sub in &mut record.subscriptions {
+            sub.key_overrides = overrides.remove(&sub.key).unwrap_or_default();
+        }
         Ok(record)
     }
 
@@ -285,6 +365,24 @@ impl TopicRecord {
         serde_json::to_vec(self).expect("a record of strings and numbers is always JSON")
     }
 
+    /// Returns the keys and values that store the overrides of its subscriptions.
+    pub fn key_records(&self) -> impl Iterator<Item = (String, Vec<u8>)> {
+        self.subscriptions.iter().flat_map(|sub| {
+            sub.key_overrides.iter().map(|(hash, it)| {
+                (
+                    KeyRecord::key(&self.name, &sub.name, hash),
+                    KeyRecord::encode(sub.key, it),
+                )
+            })
+        })
+    }
+
+    /// Returns all keys and values that a new store needs for the topic.
+    pub fn all_records(&self) -> impl Iterator<Item = (String, Vec<u8>)> {
+        let own = (format!("{TOPIC_PREFIX}{}", self.name), self.encode());
+        std::iter::once(own).chain(self.key_records())
+    }
+
     /// Encodes the record without the policy's default values, which are most of its size.
     pub(crate) fn encode_short(&self) -> Vec<u8> {
         if self.policy.is_none() {
@@ -335,6 +433,26 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    /// These are the bytes of the first release with overrides, which later ones have to read.
+    #[test]
+    fn stored_overrides_join_their_subscription_and_those_without_one_are_ignored() {
+        let topic = r#"{"name":"t","key":1,"shard":0,"durability":"synced","subscriptions":[{"name":"s","key":2,"paused":true,"paused_until_ms":9}]}"#;
+        let own = r#"{"of":2,"override":{"key":"a","rate":{"dispatchThrottlingRateInMsg":5,"dispatchThrottlingRateInByte":0,"ratePeriodInSecond":1,"relativeToPublishRate":false},"concurrency":3,"pausedUntilMs":7}}"#;
+        let stale = r#"{"of":9,"override":{"key":[255],"concurrency":1}}"#;
+        let stored = [
+            ("topic/t", topic),
+            ("topic/t\nkey/3c2569b2/s", own),
+            ("topic/t\nkey/fd6cf10d/s", stale),
+            ("topic/t2\nkey/3c2569b2/s", own),
+        ];
+        let stored = stored.map(|(key, value)| (key.to_owned(), Vec::from(value)));
+        let [(key, value)] = &join_amendments(stored.to_vec())[..] else {
+            panic!("an override without a topic remains")
+        };
+        let record = TopicRecord::decode(key, value).unwrap();
+        assert_eq!(Vec::from_iter(record.all_records()), stored[..2]);
+    }
 
     #[test]
     fn the_window_and_the_limits_keep_their_stored_keys_and_the_window_is_the_programs() {

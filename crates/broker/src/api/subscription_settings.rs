@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pelton_flow::DispatchRate;
 use serde::{Deserialize, Serialize};
 
-use super::{SubscriptionOp, SubscriptionProperties};
+use super::{KeyOverrides, Pause, SubscriptionOp, SubscriptionProperties};
 
 /// The settings of a topic's subscriptions, by subscription name. Defaults are left out.
 ///
@@ -19,6 +19,12 @@ pub struct SubscriptionSettings {
     /// The subscriptions that an operator has paused.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub paused: BTreeSet<String>,
+    /// The ends of those pauses that have one, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub paused_until_ms: BTreeMap<String, u64>,
+    /// The overrides of single keys.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub key_overrides: BTreeMap<String, KeyOverrides>,
     /// The limits of lossy subscriptions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub keep_newest: BTreeMap<String, KeepNewest>,
@@ -52,6 +58,7 @@ impl SubscriptionSettings {
         self.rates.is_empty()
             && self.properties.is_empty()
             && self.paused.is_empty()
+            && self.key_overrides.is_empty()
             && self.keep_newest.is_empty()
     }
 
@@ -63,7 +70,27 @@ impl SubscriptionSettings {
             .retain(|name, it| other.properties.get(name) == Some(&*it));
         self.keep_newest
             .retain(|name, it| other.keep_newest.get(name) == Some(&*it));
-        self.paused.retain(|name| other.paused.contains(name));
+        let until_ms = |of: &BTreeMap<String, u64>, name: &String| of.get(name).copied();
+        self.paused.retain(|name| {
+            other.paused.contains(name)
+                && until_ms(&self.paused_until_ms, name) == until_ms(&other.paused_until_ms, name)
+        });
+        (self.paused_until_ms).retain(|name, _| self.paused.contains(name));
+        self.key_overrides.retain(|name, own| {
+            own.keep_shared_with(&other.keys_of(name));
+            !own.is_empty()
+        });
+    }
+
+    pub(crate) fn pause_of(&self, name: &str) -> Pause {
+        Pause::of_fields(
+            self.paused.contains(name),
+            self.paused_until_ms.get(name).copied(),
+        )
+    }
+
+    pub(crate) fn keys_of(&self, name: &str) -> KeyOverrides {
+        self.key_overrides.get(name).cloned().unwrap_or_default()
     }
 
     /// Returns the operations that give the subscription `name` these settings, on a topic that has
@@ -79,8 +106,11 @@ impl SubscriptionSettings {
         let properties = (self.properties.get(name))
             .filter(|&it| current.properties.get(name) != Some(it))
             .map(|it| SubscriptionOp::SetProperties(it.clone()));
-        let pause = (self.paused.contains(name) && !current.paused.contains(name))
-            .then_some(SubscriptionOp::SetPaused(true));
-        [rate, properties, pause].into_iter().flatten()
+        let pause = Some(self.pause_of(name))
+            .filter(|&it| it != Pause::Off && it != current.pause_of(name))
+            .map(SubscriptionOp::SetPaused);
+        let keys = self.keys_of(name).changes_from(&current.keys_of(name));
+        let keys = (keys.into_iter()).map(|(key, change)| SubscriptionOp::SetKey(key, change));
+        [rate, properties, pause].into_iter().flatten().chain(keys)
     }
 }

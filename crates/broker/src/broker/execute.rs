@@ -7,8 +7,9 @@ use crate::api::{
     TopicOp,
 };
 use crate::ids::Port;
-use crate::metadata::Change;
+use crate::metadata::{Change, ENGINE_NAME, removals};
 use crate::scheduler::Timer;
+use crate::subscription::Overrides;
 
 impl Broker {
     pub(super) fn execute(&mut self, id: RequestId, request: Request) -> Response {
@@ -230,10 +231,34 @@ impl Broker {
                 self.change_sub(id, sub, change, |it| it.properties = properties)
             }
             SubscriptionOp::SetRate(rate) => self.set_subscription_rate(id, sub?, rate),
-            SubscriptionOp::SetPaused(paused) => {
+            SubscriptionOp::SetPaused(pause) => {
+                let (sub, pause) = (sub?, pause.starting_at(self.cx.now.wall_ms));
+                if pause.until_ms().is_some() {
+                    Overrides::check_upgraded(self.subs[sub].info(), &self.cx)?;
+                }
+                let change = Change::Paused(sub, pause);
+                self.change_sub(id, sub, change, |it| *it = it.clone().with_pause(pause))
+            }
+            SubscriptionOp::SetKey(key, change) => {
+                let sub = &self.subs[sub?];
+                let (info, overrides) = (sub.info(), sub.overrides());
+                let plan = self.subs.plan_override(info.id, (&key, change), &self.cx)?;
+                let writes = (info.is_stored()
+                    && self.metadata.needs_write(overrides.differs(&plan)))
+                .then(|| Overrides::writes(&plan, info));
+                let change = Change::Keys(info.id, plan);
+                let Some(writes) = writes.filter(|it| !it.is_empty()) else {
+                    return self.apply(id, change);
+                };
+                let write = self.metadata.write(id, &info.topic.name, writes, change);
+                self.cx.effects.push_back(write);
+                Ok(None)
+            }
+            SubscriptionOp::RetryNow(retries) => {
                 let sub = sub?;
-                let change = Change::Paused(sub, paused);
-                self.change_sub(id, sub, change, |it| it.paused = paused)
+                self.subs.collect_all_acks(sub, &mut self.cx);
+                let reply = self.subs[sub].retry_now(retries, &mut self.cx);
+                self.flush_applied_acks(id, sub, reply)
             }
         }
     }
@@ -286,8 +311,9 @@ impl Broker {
                 return Ok(None);
             }
             ShardOp::DeadLetter(letters) => return self.receive_letters(id, letters),
-            ShardOp::DeleteRecords(names) => {
-                let write = self.metadata.delete_records(id, &names);
+            ShardOp::DeleteRecords(keys) => {
+                let write =
+                    (self.metadata).write(id, ENGINE_NAME, removals(keys), Change::DeleteRecords);
                 cx.effects.push_back(write);
                 return Ok(None);
             }

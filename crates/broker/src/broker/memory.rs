@@ -64,7 +64,7 @@ impl Broker {
                 state += size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES;
                 state += sub.key_table_bytes() + self.subs.histogram_bytes(sub.info().id);
                 records = records.max(sub.usage().record_bytes());
-                sum.tracking += sub.usage().bytes(log);
+                sum.tracking += sub.usage().bytes(log) + sub.overrides().bytes();
             }
             sum.state += state as u64;
             sum.tracking += log.ids(slot).map_or(0, SentIds::bytes);

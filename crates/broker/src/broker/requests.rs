@@ -116,7 +116,9 @@ impl Broker {
             return;
         };
         let needs = match change {
-            Change::NewSubscription(..) | Change::CreateSubscription { .. } => Needs::Counts,
+            Change::NewSubscription(..) | Change::CreateSubscription { .. } | Change::Keys(..) => {
+                Needs::Counts
+            }
             _ => Needs::Closed,
         };
         // The request has caught up with a durable topic's tail when it began. But producers may have appended
@@ -249,7 +251,7 @@ impl Broker {
                 let sub = self.create_subscription(topic, &new);
                 self.subs[sub].set_properties(properties, &mut self.cx);
             }
-            Change::Unsubscribe(sub) => self.delete_subscription(sub),
+            Change::Unsubscribe(sub, _) => self.delete_subscription(sub),
             Change::Policy(topic, settings, overridden) => {
                 if let Some(topic) = topics.get_mut(topic) {
                     let is_on = settings.deduplication_enabled;
@@ -271,7 +273,8 @@ impl Broker {
                         .configure(&topics[sub.info().topic.id], subs, cx);
                 }
             }
-            Change::Paused(sub, paused) => subs[sub].set_paused(paused, cx),
+            Change::Paused(sub, pause) => subs[sub].set_paused(pause, cx),
+            Change::Keys(sub, changes) => subs[sub].change_overrides(changes, cx),
             Change::Properties(sub, properties) => subs[sub].set_properties(properties, cx),
             Change::DispatchRate(rate) => {
                 self.set_engine_rate(rate);

@@ -183,7 +183,7 @@ impl Broker {
             let what = Resource::Subscription;
             return Err(RequestError::InUse { what, name, users });
         }
-        let change = Change::Unsubscribe(sub.info().id);
+        let change = Change::Unsubscribe(sub.info().id, sub.overrides().record_keys(sub.info()));
         let (topic, is_stored) = (sub.info().topic.id, sub.info().is_stored());
         self.amend(id, topic, is_stored, change, name, None)
     }
@@ -306,7 +306,12 @@ impl Broker {
         self.flush_applied_acks(id, sub, Reply::Cancellation(result))
     }
 
-    fn flush_applied_acks(&mut self, id: RequestId, sub: SubId, reply: Reply) -> Response {
+    pub(super) fn flush_applied_acks(
+        &mut self,
+        id: RequestId,
+        sub: SubId,
+        reply: Reply,
+    ) -> Response {
         self.record_acks();
         let sub = &self.subs[sub];
         let Some(ticket) = sub.cursor().ticket() else {

@@ -13,7 +13,7 @@ use crate::api::{
     SubscriptionRecord, SubscriptionSettings, TopicId, TopicOp, TopicRecord, check_name,
 };
 use crate::ids::Port;
-use crate::metadata::Change;
+use crate::metadata::{Change, removals};
 use crate::topic::{Admit, Producers, Topic};
 
 impl Broker {
@@ -60,11 +60,11 @@ impl Broker {
             check_name(Resource::Subscription, &name)?;
             let key = SubKey(self.metadata.new_key());
             record.subscriptions.push(SubscriptionRecord {
+                key_overrides: settings.keys_of(&name),
                 dispatch_rate: settings.rates.remove(&name),
                 keep_newest: settings.keep_newest.remove(&name),
-                paused: settings.paused.contains(&name),
                 properties: settings.properties.remove(&name).unwrap_or_default(),
-                ..SubscriptionRecord::new(&name, key)
+                ..SubscriptionRecord::new(&name, key).with_pause(settings.pause_of(&name))
             });
         }
         let change = Change::NewTopic(Box::new(record.clone()), durability);
@@ -96,8 +96,8 @@ impl Broker {
         if !topic.is_stored() {
             return self.apply(id, change);
         }
-        let amendments = topic.amendments();
-        let write = self.metadata.delete_topic(id, &name, amendments, change);
+        let keys = topic.describe(&self.subs, &self.cx).record_keys();
+        let write = self.metadata.write(id, &name, removals(keys), change);
         self.cx.effects.push_back(write);
         Ok(None)
     }

@@ -8,6 +8,7 @@ mod fair;
 mod hash;
 mod lookup;
 mod order;
+mod overrides;
 mod owners;
 mod points;
 mod queues;
@@ -19,13 +20,17 @@ mod tree;
 #[cfg(test)]
 mod order_model;
 
-pub(crate) use fair::{JobWait, KeyId, KeyQueues, KeyReport, KeyWait, Line, Offered, Turn};
+pub(crate) use fair::{
+    JobWait, KeyId, KeyQueues, KeyReport, KeyWait, Line, Offered, Turn, shown_key,
+};
 pub use hash::{
     Murmur3, key_hash, may_have_key, murmur3_32, narrow_hash, stored_hash, stored_unkeyed_hash,
     unkeyed_hash,
 };
 pub(crate) use order::Wait;
 pub use order::{Blocked, Draining, KeyOrder, Unblocked, look_ahead_limit};
+pub(crate) use overrides::KeyOverride;
+pub use overrides::{KeyChange, KeyOverrides};
 pub use owners::{AssignError, Change, Changes, KeyRange, Owners};
 pub use ring::Ring;
 pub use split::Split;

@@ -43,18 +43,21 @@ impl KeyedPool {
     pub(crate) fn needs_pass(&self) -> bool {
         self.queues.has_turns()
             || self.scan.is_full
-            || self.limits.rate.is_some()
+            || self.queues.has_rate()
             || self.queues.has_overruns()
     }
 
     pub(crate) fn stats(&self, now_ns: u64) -> KeyedPoolStats {
-        let (throttle_events, throttled_us) = self.queues.throttled(now_ns);
+        let [of_pool, of_keys] = self.queues.throttled(now_ns);
         KeyedPoolStats {
             waiting_keys: self.queues.waiting_keys(),
             queued_jobs: self.queues.queued(),
             throttled_keys: self.queues.throttled_keys(),
-            throttle_events,
-            throttled_us,
+            throttle_events: of_pool.0 + of_keys.0,
+            throttled_us: of_pool.1 + of_keys.1,
+            override_throttle_events: of_keys.0,
+            override_throttled_us: of_keys.1,
+            paused_keys: self.queues.waiting_paused_keys(),
         }
     }
 }

@@ -90,6 +90,11 @@ impl Subscription {
             if self.selector.reader_ranges().is_some() {
                 self.set_timed(true);
             }
+            if self.selector.keyed_pool().is_none() && self.overrides.has_any() {
+                let text =
+                    "has keys with a limit or a pause of their own, which only a keyed pool obeys";
+                cx.warn_of_option(text, self.info.names());
+            }
         }
         self.selector.assign_keys(&request, &self.info.topic.name)?;
         self.members.adopt_rules(&request);

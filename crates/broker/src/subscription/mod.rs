@@ -13,6 +13,7 @@
 //! | `deliveries` | whether a held entry has started, its number and timeout, and how it is taken back |
 //! | `dispatch` | passes, and what holds them back: caps, rates, reads, memory and chunks; read leases |
 //! | `redelivery` | nacks, timeouts, stored attempts, the replay set, delays, expiry and dead letters |
+//! | `overrides` | the limits and pauses of single keys |
 //! | `per_entry` | the owner of what `deliveries`, `redelivery` and chunks keep for single entries |
 //! | `pool` | the entries that are on offer to the workers of pools |
 //! | `observe` | counters, latency samples, wait times, explanations and warnings |
@@ -34,6 +35,7 @@ mod members;
 mod membership;
 mod missed;
 mod observe;
+mod overrides;
 mod per_entry;
 mod pool;
 mod redelivery;
@@ -72,7 +74,8 @@ use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
 use crate::api::{
-    KeepNewest, Policy, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings, Wait,
+    KeepNewest, Pause, Policy, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings,
+    Wait,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
@@ -85,6 +88,7 @@ pub(crate) use dispatch::lease::TokenSource;
 pub(crate) use info::{SubInfo, TopicInfo};
 pub(crate) use observe::stages::Picked;
 pub(crate) use observe::stats::Removal;
+pub(crate) use overrides::Overrides;
 pub(crate) use pool::Pools;
 pub(crate) use redelivery::Return;
 pub(crate) use redelivery::expiry::SWEEP_ENTRIES_MAX;
@@ -122,6 +126,7 @@ pub(crate) struct Subscription {
     seeks: Seeks,
     gaps: Gaps,
     rate: RateState,
+    overrides: Overrides,
     wakeup: Wakeup,
     stats: Stats,
     samples: Samples,
@@ -165,6 +170,7 @@ impl Subscription {
             seeks: Seeks::default(),
             gaps: Gaps::default(),
             rate: RateState::default(),
+            overrides: Overrides::default(),
             wakeup: Wakeup::default(),
             stats: Stats::new(floor, now_ns),
             samples: Samples::default(),
@@ -216,7 +222,8 @@ impl Subscription {
     pub(crate) fn restore_settings(&mut self, record: &SubscriptionRecord, cx: &mut Ctx) {
         self.rate.set_own(record.dispatch_rate);
         self.set_properties(record.properties.clone(), cx);
-        self.set_paused(record.paused, cx);
+        self.overrides.restore(&record.key_overrides, cx);
+        self.set_paused(Pause::of_fields(record.paused, record.paused_until_ms), cx);
         if let Some(limit) = record.keep_newest {
             self.set_keep_newest(limit, cx);
         }
@@ -234,19 +241,25 @@ impl Subscription {
         if !self.properties.is_empty() {
             all.properties.insert(name(), self.properties.clone());
         }
-        if self.backpressure.is_paused_by_operator() {
+        let pause = self.backpressure.own_pause();
+        if pause != Pause::Off {
             all.paused.insert(name());
+            (all.paused_until_ms).extend(pause.until_ms().map(|it| (name(), it)));
+        }
+        if !self.overrides.table().is_empty() {
+            (all.key_overrides).insert(name(), self.overrides.table().clone());
         }
     }
 
     pub(crate) fn record(&self) -> SubscriptionRecord {
         SubscriptionRecord {
             dispatch_rate: self.rate.own(),
-            paused: self.backpressure.is_paused_by_operator(),
+            key_overrides: self.overrides.table().clone(),
             starts_after: self.cursor.starts_after(),
             keep_newest: self.keep_newest().if_lossy(),
             properties: self.properties.clone(),
             ..SubscriptionRecord::new(&self.info.name, self.info.key)
+                .with_pause(self.backpressure.own_pause())
         }
     }
 
@@ -305,11 +318,6 @@ impl Subscription {
 
     pub(crate) fn samples_mut(&mut self) -> &mut Samples {
         &mut self.samples
-    }
-
-    pub(crate) fn set_properties(&mut self, properties: SubscriptionProperties, cx: &mut Ctx) {
-        self.properties = properties;
-        self.start_compactor(cx);
     }
 
     pub(crate) fn policy(&self) -> &Policy {
@@ -413,6 +421,7 @@ impl Subscription {
             selector,
             self.abandoned_at_ns(),
             self.rate.wake_ns(),
+            (self.overrides).next_end_ns(self.backpressure.own_pause(), cx.now),
             self.compactor.as_ref().and_then(|it| it.due_ns()),
         ];
         let next_ns = deadlines.into_iter().flatten().min().unwrap_or(u64::MAX);
@@ -424,6 +433,13 @@ impl Subscription {
         let now_ns = cx.now.mono_ns;
         self.wakeup.on_timer(self.info.id, &mut cx.scheduler);
         self.rate.expire(now_ns);
+        if (self.backpressure.own_pause().until_ms()).is_some_and(|it| it <= cx.now.wall_ms) {
+            self.set_paused(Pause::Off, cx);
+        }
+        let resumed = self.overrides.resumed(cx.now.wall_ms);
+        if !resumed.is_empty() {
+            self.change_overrides(resumed, cx);
+        }
         if let Some(pool) = self.selector.keyed_pool_mut() {
             pool.queues.advance(now_ns);
             if pool.queues.has_overruns() {
@@ -467,15 +483,6 @@ impl Subscription {
         }
     }
 
-    /// Cancels the timers and queued work on this shard.
-    fn unschedule(&mut self, cx: &mut Ctx) {
-        self.wakeup.cancel(self.info.id, &mut cx.scheduler);
-        self.delayed.cancel_timer(self.info.id, &mut cx.scheduler);
-        self.reads.end_buffer_wait(None);
-        self.tracked.refund(cx);
-        cx.dead_letters.cancel(self.info.id);
-    }
-
     /// Marks the subscription as in transit to another shard.
     pub(crate) fn suspend(&mut self, now_ns: u64) {
         self.stats.interrupt(Wait::Moving, now_ns);
@@ -506,6 +513,7 @@ impl Subscription {
             self.check_demand(port, cx);
         }
         self.register_share(cx);
+        self.overrides.charge(self.overrides.bytes(), cx);
         self.arm_timer(cx);
         self.release_delayed(cx);
         self.schedule(cx);

@@ -11,8 +11,11 @@ use slab::Slab;
 use super::Subscription;
 
 use super::observe::slow::keep_job;
+use super::overrides::Plan;
 use super::redelivery::Return;
-use crate::api::{ConsumerId, DeliveryId, DeliveryOp, Effect, SlowJob, TopicId, fnv1a};
+use crate::api::{
+    ConsumerId, DeliveryId, DeliveryOp, Effect, KeyChange, RequestError, SlowJob, TopicId, fnv1a,
+};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 
@@ -61,7 +64,12 @@ impl Subscriptions {
     pub(crate) fn remove(&mut self, id: SubId, cx: &mut Ctx) -> Subscription {
         let mut sub = self.slab.remove(id.index as usize);
         self.by_name.remove(&name_key(&sub));
-        sub.unschedule(cx);
+        sub.wakeup.cancel(sub.info.id, &mut cx.scheduler);
+        sub.delayed.cancel_timer(sub.info.id, &mut cx.scheduler);
+        sub.reads.end_buffer_wait(None);
+        sub.tracked.refund(cx);
+        sub.overrides.charge(0, cx);
+        cx.dead_letters.cancel(sub.info.id);
         sub
     }
 
@@ -77,6 +85,19 @@ impl Subscriptions {
     /// Returns `None` if the subscription is gone. Indexing is only for ids that go away with it: those
     /// in its topic and its consumers.
     #[inline(always)]
+    /// Checks a change to the override of a key, against the subscription's consumers and the shard's memory.
+    pub(crate) fn plan_override(
+        &self,
+        id: SubId,
+        change: (&[u8], KeyChange),
+        cx: &Ctx,
+    ) -> Result<Plan, RequestError> {
+        let sub = &self[id];
+        let is_obeyed = sub.ports().is_empty() || sub.selector.keyed_pool().is_some();
+        let shard_bytes = || self.iter().map(|it| it.overrides.bytes()).sum();
+        (sub.overrides).plan(change, &sub.info, is_obeyed, shard_bytes, cx)
+    }
+
     pub(crate) fn get_mut(&mut self, id: SubId) -> Option<&mut Subscription> {
         (self.at(id.index)).filter(|it| it.info.id.generation == id.generation)
     }

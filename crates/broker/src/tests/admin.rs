@@ -1,11 +1,13 @@
 //! Admin requests.
 
-use pelton_storage::Durability;
+use std::time::Duration;
+
+use pelton_storage::{Durability, FormatGate, Log, Options as LogOptions};
 
 use super::world::World;
 use crate::{
-    NamedOp, Policy, Reply, Request, RequestError, Resource, SkipTo, SubscriptionKind,
-    SubscriptionOp,
+    Broker, InitialPosition, KeyChange, NamedOp, Options, Pause, Policy, Reply, Request,
+    RequestError, Resource, SkipTo, SubscriptionKind, SubscriptionOp,
 };
 
 impl World {
@@ -23,6 +25,38 @@ impl World {
             Ok(Reply::Skipped { messages, more }) => (messages, more),
             other => panic!("{other:?}"),
         }
+    }
+}
+
+#[test]
+fn nothing_that_the_last_release_cannot_follow_is_set_during_a_rolling_upgrade() {
+    let log = Log::in_memory(LogOptions {
+        format_gate: FormatGate::new(|| 5),
+        ..LogOptions::default()
+    });
+    let mut world = World::of(
+        Broker::new(log, Options::default()),
+        Default::default(),
+        Durability::Memory,
+    );
+    let key = |pause| SubscriptionOp::SetKey([1].into(), KeyChange::Pause(pause));
+    for (op, is_allowed) in [
+        (SubscriptionOp::Create(InitialPosition::Earliest), true),
+        (SubscriptionOp::SetPaused(Pause::On), true),
+        (
+            SubscriptionOp::SetPaused(Duration::from_secs(1).into()),
+            false,
+        ),
+        (key(Pause::On), false),
+        (key(Pause::Off), true),
+    ] {
+        let result = world.ask(Request::Subscription(world.topic, "s".into(), op));
+        assert_eq!(result.is_ok(), is_allowed, "{result:?}");
+        assert!(
+            result
+                .err()
+                .is_none_or(|it| it.to_string().contains("upgraded"))
+        );
     }
 }
 

@@ -271,10 +271,6 @@ impl Topic {
         record
     }
 
-    pub(crate) fn amendments(&self) -> u32 {
-        self.amendments
-    }
-
     /// Takes the number for an amendment, unless the whole record should be written. That takes as
     /// many amendments as there are subscriptions, so the cost per change is constant.
     pub(crate) fn next_amendment(&mut self, subs: &Subscriptions) -> Option<u32> {

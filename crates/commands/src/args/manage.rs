@@ -11,6 +11,7 @@ use pelton_control::report::peek::COUNT_MAX;
 
 use super::connection::{AdminArgs, SourceArgs};
 use super::messages::Start;
+use super::steering::Steering;
 use super::values::{Topic, at_least_1, namespace, partitions};
 
 /// The flags of the commands that a control socket serves too.
@@ -233,6 +234,8 @@ pub(crate) enum SubscriptionsCommand {
         #[arg(value_parser = SkipCount::parse)]
         count: SkipCount,
     },
+    #[command(flatten)]
+    Steering(Steering),
     /// Deletes a subscription with its backlog
     Delete {
         #[command(flatten)]

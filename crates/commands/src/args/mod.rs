@@ -13,6 +13,7 @@ pub(crate) mod replay;
 #[cfg(feature = "server")]
 pub(crate) mod serve;
 pub(crate) mod simulate;
+pub(crate) mod steering;
 #[cfg(feature = "server")]
 pub(crate) mod token;
 pub(crate) mod values;

@@ -19,6 +19,7 @@ pub(crate) mod repair;
 pub(crate) mod serve;
 pub(crate) mod simulate;
 mod source;
+mod steering;
 pub(crate) mod subscriptions;
 #[cfg(feature = "server")]
 pub(crate) mod token;

@@ -10,6 +10,7 @@ use pelton_control::letters::Fate;
 use pelton_control::protocol::{Past, Request};
 use pelton_control::report::letters::Task;
 use pelton_control::report::peek::Query;
+use pelton_shard::broker::{KeyChange, Pause};
 use pelton_wire::{TopicName, partition_name};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -134,6 +135,47 @@ fn call_server(admin: &Admin, request: &Request) -> Result<String, CliError> {
                 peek_parameters(query)
             ))?
         }
+        Request::Pause {
+            topic,
+            subscription,
+            pause,
+        } => {
+            let path = route_of(topic, subscription, &pause_route(*pause, ""))?;
+            admin.call(Method::POST, &path, "")?
+        }
+        Request::SetKey {
+            topic,
+            subscription,
+            key,
+            change,
+        } => {
+            let (route, body) = match *change {
+                KeyChange::Pause(pause) => (pause_route(pause, "Key"), Some(String::new())),
+                KeyChange::Rate(rate) => ("keyRate".into(), rate.map(|it| json!(it).to_string())),
+                KeyChange::Concurrency(jobs) => {
+                    ("keyConcurrency".into(), jobs.map(|it| it.to_string()))
+                }
+            };
+            let path = route_of(
+                topic,
+                subscription,
+                &format!("{route}?key={}", path_segment(key)),
+            )?;
+            let method = body.as_ref().map_or(Method::DELETE, |_| Method::POST);
+            admin.call(method, &path, &body.unwrap_or_default())?
+        }
+        Request::RetryNow {
+            topic,
+            subscription,
+            key,
+            id,
+        } => {
+            let query = parameter("?key", key) + &parameter("?id", &id.map(|it| it.to_string()));
+            post(
+                &route_of(topic, subscription, &format!("retryNow{query}"))?,
+                "",
+            )?
+        }
         Request::Trace {
             topic,
             subscription,
@@ -212,6 +254,25 @@ fn subscription_path(topic: &str, name: &str) -> Result<String, CliError> {
 
 fn id_of(position: &Position) -> Value {
     json!({ "ledgerId": position.ledger, "entryId": position.entry })
+}
+
+/// Returns the path of a `route` below a subscription.
+fn route_of(topic: &str, subscription: &str, route: &str) -> Result<String, CliError> {
+    Ok(format!(
+        "{}/{route}",
+        subscription_path(topic, subscription)?
+    ))
+}
+
+/// `suffix` follows the verb. A server is told the length of a pause, and counts it by its own clock.
+fn pause_route(pause: Pause, suffix: &str) -> String {
+    let millis = match pause {
+        Pause::Off => return format!("resume{suffix}"),
+        Pause::On => return format!("pause{suffix}"),
+        Pause::For(time) => u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+        Pause::UntilMs(end_ms) => end_ms.saturating_sub(pelton::threading::Clock::new().wall_ms()),
+    };
+    format!("pause{suffix}/{millis}")
 }
 
 fn explain_error(error: ClientError) -> CliError {

@@ -138,6 +138,7 @@ pub(crate) fn run(command: &SubscriptionsCommand) -> Result<(), CliError> {
             subscription,
             to,
         } => rewind(on, subscription, *to),
+        SubscriptionsCommand::Steering(it) => super::steering::run(it),
         SubscriptionsCommand::Skip { on, count } => apply(on, &Change::skip(*count)),
         SubscriptionsCommand::Seek { on, to } => apply(on, &Change::seek(*to)),
     }

@@ -286,6 +286,7 @@ impl KeyQueue {
     fn of(reason: &Reason, topic: &str, subscription: &str) -> Option<KeyQueue> {
         let (Why::KeyBusy { waiting, .. }
         | Why::KeyRateLimited { waiting, .. }
+        | Why::KeyPaused { waiting, .. }
         | Why::KeyQueued { waiting, .. }) = reason.why
         else {
             return None;

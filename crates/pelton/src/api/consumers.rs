@@ -69,4 +69,4 @@ pub use pelton_control::backlog::{Jobs, Origin, Page, PageStart, PeekedMessage};
 #[doc(inline)]
 pub use pelton_shard::broker::keys::KeyRange;
 #[doc(inline)]
-pub use pelton_shard::broker::{Cancellation, EntryState, Properties};
+pub use pelton_shard::broker::{Cancellation, EntryState, Pause, Properties};

@@ -39,6 +39,10 @@ pub(crate) enum Action {
     FlushAcks(String, String),
     /// With a description of the subscription and its topic.
     Pause(String),
+    /// Likewise.
+    SetKey(String),
+    /// Likewise.
+    Retry(String),
     /// With a description of the subscription or the engine.
     SetRate(String),
     ReadStats,
@@ -71,6 +75,8 @@ impl fmt::Display for Action {
                 write!(f, "flushing acks of subscription {name:?} of {topic:?}")
             }
             Pause(of) => write!(f, "pausing or resuming {of}"),
+            SetKey(of) => write!(f, "changing the override of a key in {of}"),
+            Retry(of) => write!(f, "retrying the jobs of {of}"),
             SetRate(of) => write!(f, "changing the rate limit of {of}"),
             ReadStats => f.write_str("reading statistics"),
             Balance => f.write_str("using the balancer"),
@@ -149,13 +155,17 @@ impl Action {
             (_, Cause::NotFound { .. }) => self.not_found(cause),
             (
                 OpenTopic(_) | SetPolicy(_) | Terminate(_) | Delete(..) | Subscribe(..) | Pause(_)
-                | SetRate(_),
+                | SetRate(_) | SetKey(_),
                 Cause::Metadata { error, .. },
             ) => self.error(Kind::Io, metadata(error)),
-            (OpenTopic(_) | OpenProducer(_) | Subscribe(..), Cause::Poisoned { error }) => {
-                self.error(Kind::Poisoned, poisoned(error))
-            }
-            (Terminate(_) | Cursor(..), Cause::NotPossible { why, .. }) => {
+            (
+                OpenTopic(_) | OpenProducer(_) | Subscribe(..) | Retry(_),
+                Cause::Poisoned { error },
+            ) => self.error(Kind::Poisoned, poisoned(error)),
+            (_, Cause::InvalidOverride { .. }) => self.error(Kind::Invalid, cause),
+            (_, Cause::KeyCollision { .. }) => self.error(Kind::Conflict, cause),
+            (_, Cause::OverridesFull { .. }) => self.error(Kind::Full, cause),
+            (Terminate(_) | Cursor(..) | SetKey(_) | Pause(_), Cause::NotPossible { why, .. }) => {
                 self.error(Kind::Unsupported, format_args!("it {why}"))
             }
             // The broker has truncated the name.
@@ -227,7 +237,7 @@ impl Action {
             Delete(..) => "not found; check the name",
             Cursor(..) => "not found; subscribe first",
             Pause(_) => "not found; check the names",
-            SetRate(_) => "not found; check the names, or subscribe first",
+            SetRate(_) | SetKey(_) | Retry(_) => "not found; check the names, or subscribe first",
             Letters(..) => return self.error(Kind::NotFound, cause),
             _ => return self.error(Kind::Refused, cause),
         };

@@ -132,7 +132,9 @@ impl TopicBuilder {
         if let Some(first_new) = before.iter().position(Option::is_none) {
             // Any partition may have got a subscription or a policy in the meantime.
             let after = self.find_partitions(count).await?;
-            let inherited = Inherited::from_iter(after.iter().flatten().cloned());
+            let old = after[..first_new].iter().flatten().map(|it| &**it);
+            let inherited =
+                Inherited::from_iter(after.iter().flatten().cloned()).with_settings_of(old);
             for index in first_new..after.len() {
                 let was_partition = before[index].as_ref().is_some_and(|it| it.is_partition);
                 if let Some(found) = after[index].as_ref().filter(|_| !was_partition) {

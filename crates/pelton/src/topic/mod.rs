@@ -7,6 +7,7 @@ mod letters;
 mod peek;
 mod policy;
 mod reserve;
+mod steering;
 mod subscriptions;
 
 use std::sync::Arc;
@@ -358,28 +359,6 @@ impl Topic {
             ));
         }
         self.begin_subscription_op(subscription, action, move || SubscriptionOp::SetRate(rate))
-    }
-
-    /// Pauses or resumes dispatch for a subscription. Blocks until the change is durable.
-    ///
-    /// Consumers stay attached, keep their permits, and can receive and acknowledge entries that
-    /// were already dispatched, which is up to a [window](crate::SubscribeBuilder::window) each. To
-    /// withhold those too, use a [stop](crate::SubscribeBuilder::stop_on). A pool starts no further
-    /// message. A paused subscription of a non-persistent topic drops new entries.
-    ///
-    /// # Errors
-    /// Fails if the subscription does not exist or the change cannot be stored.
-    pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), Error> {
-        let begin = || self.begin_set_paused(subscription, paused);
-        self.call(|topic| Action::Pause(describe(&topic, subscription)), begin)
-    }
-
-    /// The non-blocking form of [`Topic::set_paused`].
-    pub fn begin_set_paused(&self, subscription: &str, paused: bool) -> Pending<Result<(), Error>> {
-        let action = |topic: &str, name: &str| Action::Pause(describe(topic, name));
-        self.begin_subscription_op(subscription, action, move || {
-            SubscriptionOp::SetPaused(paused)
-        })
     }
 
     /// Blocks for the result of `begin`. `action` is given the topic's name.

@@ -3,8 +3,12 @@
 mod delays;
 mod floods;
 mod keyless;
+mod overrides;
+mod pauses;
 mod peek;
 mod rates;
+mod retry_now;
+mod stored_overrides;
 
 use std::time::Duration;
 
@@ -14,7 +18,8 @@ use pelton::consumers::OnDrop;
 use pelton::diagnostics::Why;
 use pelton::policy::DispatchRate;
 use pelton::{
-    Delivery, Engine, InitialPosition, Message, Position, SharedConsumer, SubscribeBuilder,
+    Delivery, Engine, InitialPosition, Message, Pending, Position, SharedConsumer,
+    SubscribeBuilder, Topic,
 };
 
 use crate::first_message::FirstMessage;
@@ -111,6 +116,31 @@ impl Scene {
             .unwrap();
     }
 
+    /// Waits for a call on the topic, which must succeed.
+    fn ask<T>(&mut self, begin: impl FnOnce(&Topic) -> Pending<pelton::Result<T>>) -> T {
+        self.try_ask(begin).unwrap()
+    }
+
+    fn try_ask<T>(
+        &mut self,
+        begin: impl FnOnce(&Topic) -> Pending<pelton::Result<T>>,
+    ) -> pelton::Result<T> {
+        self.f.driver.run_until(begin(&self.f.topic))
+    }
+
+    /// Starts and acks all jobs that may start, and returns their payloads.
+    fn finish_all(&mut self) -> String {
+        let mut all = Vec::new();
+        loop {
+            let jobs = self.start();
+            if jobs.is_empty() {
+                return all.join(" ");
+            }
+            all.push(words(&jobs));
+            jobs.into_iter().for_each(Delivery::ack);
+        }
+    }
+
     fn whys(&mut self) -> Vec<Why> {
         let all = self
             .f
@@ -126,6 +156,14 @@ fn job(word: &str) -> Message<'_> {
     match &word[..1] {
         "-" => Message::new(word.as_bytes()),
         key => Message::new(word.as_bytes()).key(key.as_bytes()),
+    }
+}
+
+fn hourly(messages: i64, burst: u64) -> DispatchRate {
+    DispatchRate {
+        period_s: 3_600,
+        burst_messages: Some(burst),
+        ..DispatchRate::messages_per_second(messages)
     }
 }
 

@@ -215,31 +215,46 @@ dead.update_policy(|policy| {
 ("docs/embedding/RECIPES.md", 8) => {
 use pelton::workers::JobError;
 
-let (urgent, hooks) = (engine.topic("urgent").open()?, engine.topic("hooks").open()?);
-let rate = DispatchRate { burst_messages: Some(1), ..DispatchRate::messages_per_second(10) };
-let workers = urgent.workers("deliver").then(&hooks).concurrency(32) // urgent jobs go first
-    .key_concurrency(4).key_rate(rate)                               // for each tenant
+let hooks = engine.topic("hooks").open()?;
+let workers = hooks.workers("deliver").concurrency(32)
+    .key_concurrency(4).key_rate(DispatchRate::messages_per_second(10)) // the basic plan, for each tenant
     .attempts(8).timeout(Duration::from_secs(30)).spare_threads(32).open()?;
+hooks.sender().open()?.store(Message::new(payload).key("acme"))?;
 
-let sender = hooks.sender().open()?;
-sender.store(Message::new(payload).key(b"tenant-7"))?;
-
-workers.run(stop, move |job| match post(job.payload()) { // the status, and the time of Retry-After
-    (200..300, _) => Ok(()),
-    (429, delay) => Err(JobError::postpone(delay)),           // uses no attempt
-    (503, delay) => Err(JobError::retry_after(delay, "503")), // uses an attempt
-    (status, _) => Err(status.into()),                        // waits for the backoff
+let breaker = hooks.clone();
+workers.run(stop, move |job| {
+    let error = match post(job.payload()) {                   // the status, and the time of Retry-After
+        (200..300, _) => return Ok(()),
+        (429, delay) => return Err(JobError::postpone(delay)), // uses no attempt
+        (503, delay) => JobError::retry_after(delay, "503"),   // uses an attempt
+        (status, _) => status.into(),                          // waits for the backoff
+    };
+    if let Some(tenant) = job.key().filter(|_| job.attempt() >= 5) {
+        breaker.set_key_paused("deliver", tenant, Duration::from_secs(3_600))?; // the circuit breaker
+    }
+    Err(error)
 })?;
 }
 
 ("docs/embedding/RECIPES.md", 9) => {
+use pelton::{consumers::Jobs, policy::Letters};
+
+hooks.set_key_rate("deliver", "globex", Some(DispatchRate::messages_per_second(100)))?; // a larger plan
+hooks.set_key_concurrency("deliver", "globex", Some(16))?;
+
+hooks.set_key_paused("deliver", "acme", false)?; // its server is back
+hooks.retry_now("deliver", Jobs::key("acme"))?;
+hooks.return_dead_letters("deliver", Letters::key("acme"))?;
+}
+
+("docs/embedding/RECIPES.md", 10) => {
 let quotes = engine.topic("quotes").durability(Durability::Memory).open()?;
 quotes.set_compaction(true)?;
 let sender = quotes.sender().open()?;
 sender.send(Message::new(b"101.5").key(b"ACME"))?;
 }
 
-("docs/embedding/RECIPES.md", 10) => {
+("docs/embedding/RECIPES.md", 11) => {
 let mut consumer = quotes.subscribe("screen").non_durable().read_compacted().keep_newest(10_000).open()?;
 loop {
     for quote in consumer.messages() {
@@ -262,7 +277,7 @@ loop {
 }
 }
 
-("docs/embedding/RECIPES.md", 11) => {
+("docs/embedding/RECIPES.md", 12) => {
 let engine = Engine::builder(dir).shards(2).control(true).flight_recorder(true).open()?;
 let (orders, journal) = (engine.topic("orders").open()?, engine.topic("journal").open()?); // both are synced
 engine.move_topic("orders", 0, "placement")?;
@@ -307,12 +322,12 @@ std::thread::scope(|scope| {
 assert!(engine.shutdown(Duration::from_secs(5)).clean);
 }
 
-("docs/embedding/RECIPES.md", 12) => {
+("docs/embedding/RECIPES.md", 13) => {
 let events = engine.topic("events").open()?;
 events.create_subscription("snapshot", InitialPosition::Earliest)?;
 }
 
-("docs/embedding/RECIPES.md", 13) => {
+("docs/embedding/RECIPES.md", 14) => {
 let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
 let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
 let mut reader = events.reader(start).open()?;
@@ -325,14 +340,14 @@ while reader.has_message_available()? {
 }
 }
 
-("docs/embedding/RECIPES.md", 14) => {
+("docs/embedding/RECIPES.md", 15) => {
 if let Some(last) = last {
     save_snapshot(&state, last)?; // write a new file, sync it, rename it and sync its directory
     events.seek("snapshot", InitialPosition::At(last))?;
 }
 }
 
-("docs/embedding/RECIPES.md", 15) => {
+("docs/embedding/RECIPES.md", 16) => {
 let topic = engine.topic("work").durability(Durability::Memory).open()?;
 topic.update_policy(|policy| policy.backlog_quota.limit_size = 1 << 20)?;
 let mut consumer = topic.subscribe("main").open()?;
@@ -352,13 +367,13 @@ for message in consumer.messages() {
 }
 }
 
-("docs/embedding/RECIPES.md", 16) => {
+("docs/embedding/RECIPES.md", 17) => {
 let jobs = engine.topic("jobs").open_partitioned(1)?;
 let workers = jobs.workers("workers").concurrency(4).open()?;
 let sender = jobs.sender().open()?;
 }
 
-("docs/embedding/RECIPES.md", 17) => {
+("docs/embedding/RECIPES.md", 18) => {
 let sender = engine.topic("jobs").open_partitioned(4)?.sender().open()?;
 }
 

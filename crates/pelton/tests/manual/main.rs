@@ -56,7 +56,7 @@ async fn blocks() -> Outcome {
     let (mut driver, mut poll, mut ready): (Driver, Poll, Events) = given();
     let [orders, checked, priced, prices]: [Topic; 4] = given();
     let [transfers, debits, credits]: [Topic; 3] = given();
-    let [jobs, dead, quotes, events]: [Topic; 4] = given();
+    let [jobs, dead, quotes, events, hooks]: [Topic; 5] = given();
     let (order, ordered_at_ms): (Order, u64) = given();
     let (mut board, state, last): (Board, State, Option<Position>) = given();
     let (payload, id): (&[u8], &[u8]) = given();

@@ -392,35 +392,56 @@ fn growing(engine: &Engine) -> Outcome {
 
 #[test]
 #[rustfmt::skip]
-fn a_call_is_repeated_until_the_other_server_takes_it() -> Outcome {
+fn a_failing_tenant_is_paused_until_its_server_is_back() -> Outcome {
     let (engine, stop, payload) = (Engine::in_memory().open()?, Stop::new(), b"hook");
     let (done, calls) = (stop.clone(), Arc::new(AtomicUsize::new(0)));
-    let count = Arc::clone(&calls);
     let post = move |_: &[u8]| {
-        let status: u16 = [429, 503, 200][count.fetch_add(1, Relaxed)];
-        (status == 200).then(|| done.stop());
+        let status: u16 = [429, 503, 503, 503, 503, 500][calls.fetch_add(1, Relaxed)];
+        (status == 500).then(|| done.stop());
         (status, Duration::from_millis(1))
     };
 
     use pelton::workers::JobError;
 
-    let (urgent, hooks) = (engine.topic("urgent").open()?, engine.topic("hooks").open()?);
-    let rate = DispatchRate { burst_messages: Some(1), ..DispatchRate::messages_per_second(10) };
-    let workers = urgent.workers("deliver").then(&hooks).concurrency(32) // urgent jobs go first
-        .key_concurrency(4).key_rate(rate)                               // for each tenant
+    let hooks = engine.topic("hooks").open()?;
+    let workers = hooks.workers("deliver").concurrency(32)
+        .key_concurrency(4).key_rate(DispatchRate::messages_per_second(10)) // the basic plan, for each tenant
         .attempts(8).timeout(Duration::from_secs(30)).spare_threads(32).open()?;
+    hooks.sender().open()?.store(Message::new(payload).key("acme"))?;
 
-    let sender = hooks.sender().open()?;
-    sender.store(Message::new(payload).key(b"tenant-7"))?;
-
-    workers.run(stop, move |job| match post(job.payload()) { // the status, and the time of Retry-After
-        (200..300, _) => Ok(()),
-        (429, delay) => Err(JobError::postpone(delay)),           // uses no attempt
-        (503, delay) => Err(JobError::retry_after(delay, "503")), // uses an attempt
-        (status, _) => Err(status.into()),                        // waits for the backoff
+    let breaker = hooks.clone();
+    workers.run(stop, move |job| {
+        let error = match post(job.payload()) {                   // the status, and the time of Retry-After
+            (200..300, _) => return Ok(()),
+            (429, delay) => return Err(JobError::postpone(delay)), // uses no attempt
+            (503, delay) => JobError::retry_after(delay, "503"),   // uses an attempt
+            (status, _) => status.into(),                          // waits for the backoff
+        };
+        if let Some(tenant) = job.key().filter(|_| job.attempt() >= 5) {
+            breaker.set_key_paused("deliver", tenant, Duration::from_secs(3_600))?; // the circuit breaker
+        }
+        Err(error)
     })?;
 
-    assert_eq!(calls.load(Relaxed), 3);
-    assert_eq!(hooks.subscriptions()?[0].backlog_messages, 0);
+    let mut pool = hooks.subscribe("deliver").key_concurrency(4).open_shared()?;
+    let sender = hooks.sender().open()?;
+    for tenant in ["acme", "globex"] {
+        sender.store(Message::new(tenant).key(tenant))?;
+    }
+    let running = pool.recv_message()?;
+    assert_eq!(running.payload(), b"globex");
+    assert!(engine.explain()?[0].to_string().contains(r#""acme" wait, because it is paused"#));
+
+    use pelton::{consumers::Jobs, policy::Letters};
+
+    hooks.set_key_rate("deliver", "globex", Some(DispatchRate::messages_per_second(100)))?; // a larger plan
+    hooks.set_key_concurrency("deliver", "globex", Some(16))?;
+
+    hooks.set_key_paused("deliver", "acme", false)?; // its server is back
+    hooks.retry_now("deliver", Jobs::key("acme"))?;
+    hooks.return_dead_letters("deliver", Letters::key("acme"))?;
+
+    let (first, second) = (pool.recv_message()?, pool.recv_message()?);
+    assert_eq!(first.redelivery_count() + second.redelivery_count(), 5);
     Ok(())
 }

@@ -202,7 +202,9 @@ impl From<RequestError> for HttpError {
             RequestError::Gap { .. } => {
                 Self::invalid(reason + "; seek to earliest for those that are left")
             }
-            RequestError::SubscriptionLimit { .. } => Self::conflict(reason),
+            RequestError::SubscriptionLimit { .. }
+            | RequestError::KeyCollision { .. }
+            | RequestError::OverridesFull { .. } => Self::conflict(reason),
             RequestError::Metadata { .. }
             | RequestError::Poisoned { .. }
             | RequestError::ReadFailed { .. }

@@ -4,6 +4,7 @@
 //! [`POLICY_FIELDS`](crate::catalog::POLICY_FIELDS).
 
 use pelton_control::letters::Fate;
+use pelton_shard::broker::KeyChange;
 use pelton_wire::Domain;
 
 use super::access::Access;
@@ -12,7 +13,7 @@ use super::handlers::cluster::{ownership, placement};
 use super::handlers::monitoring::{explain, health, metrics, overview, reports, stats, trace};
 use super::handlers::settings::policies::Scope;
 use super::handlers::settings::{permissions, policies, properties, rates, schemas};
-use super::handlers::subscriptions::{backlog, letters, subscription_properties};
+use super::handlers::subscriptions::{backlog, letters, steering, subscription_properties};
 use super::handlers::topics::{compaction, delete, partitions};
 use super::handlers::{
     backup, cluster, messages, namespaces, subscriptions, tenants, topics, unsupported,
@@ -313,8 +314,23 @@ fn subscription<'a>(
         ["properties"] => route
             .get(on(sub, subscription_properties::get))
             .put(on(sub, subscription_properties::replace)),
-        ["pause"] => route.post(on(sub, |it| subscriptions::set_paused(it, true))),
-        ["resume"] => route.post(on(sub, |it| subscriptions::set_paused(it, false))),
+        ["pause"] => route.post(on(sub, |it| steering::set_paused(it, true))),
+        ["pause", millis] => route.post(on(sub, move |it| steering::pause_for(it, millis))),
+        ["resume"] => route.post(on(sub, |it| steering::set_paused(it, false))),
+        ["pauseKey"] => route.post(on(sub, |it| steering::set_key_paused(it, true))),
+        ["pauseKey", millis] => route.post(on(sub, move |it| steering::pause_key_for(it, millis))),
+        ["resumeKey"] => route.post(on(sub, |it| steering::set_key_paused(it, false))),
+        ["keyRate"] => route
+            .post_or_put(on(sub, steering::set_key_rate))
+            .delete(on(sub, |it| {
+                steering::change_key(it, KeyChange::Rate(None))
+            })),
+        ["keyConcurrency"] => route
+            .post_or_put(on(sub, steering::set_key_concurrency))
+            .delete(on(sub, |it| {
+                steering::change_key(it, KeyChange::Concurrency(None))
+            })),
+        ["retryNow"] => route.post(on(single, steering::retry_now)).untimed(),
         ["deadLetters"] => route.get(on(sub, letters::peek)),
         ["returnDeadLetters"] => route
             .post(on(sub, |it| letters::settle(it, Fate::Return)))

@@ -161,9 +161,7 @@ impl Split {
             .records
             .iter()
             .filter(|(key, _)| !high_water::is_mark(key) && key != DISPATCH_RATE_KEY);
-        let records = topics
-            .iter()
-            .map(|it| (format!("{TOPIC_PREFIX}{}", it.name), it.encode()));
+        let records = topics.iter().flat_map(TopicRecord::all_records);
         // Recovery takes a key in the log that is not below the next one for a sign of old metadata.
         let next_keys = self
             .records

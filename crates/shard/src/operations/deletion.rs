@@ -52,7 +52,7 @@ async fn prepare_and_commit<'a>(
                     return Ok(false);
                 }
                 if found.durability.is_stored() {
-                    stored.push((found.name, found.amendments));
+                    stored.extend(found.record_keys());
                 }
             }
             Err(error @ CallError::Refused(RequestError::NotFound { .. })) => {

@@ -57,6 +57,12 @@ impl Log {
         Some(self.topics.index(slot)?.unloaded(ordinal)?.ordinals())
     }
 
+    /// Returns whether all that may open this log and its metadata are newer than version 0.7.0.
+    #[must_use]
+    pub fn writes_format_6(&self) -> bool {
+        self.options.format_gate.allows(6)
+    }
+
     /// Returns the ordinals of each page of a pack that is loaded.
     pub fn loaded_pages(&self, slot: TopicSlot) -> impl Iterator<Item = Range<u64>> {
         let extents = self

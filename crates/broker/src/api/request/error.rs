@@ -186,6 +186,28 @@ pub enum RequestError {
         /// The invalid setting and its valid range.
         why: &'static str,
     },
+    /// The rate or the concurrency for a key is not valid.
+    #[error("{why}")]
+    InvalidOverride {
+        /// The cause.
+        why: &'static str,
+    },
+    /// Another key with the same hash has an override.
+    #[error(
+        "the key has the same 32-bit hash as {other:?}, which has an override: clear that, or use another key"
+    )]
+    KeyCollision {
+        /// The start of that key.
+        other: String,
+    },
+    /// The overrides of keys have filled their memory.
+    #[error(
+        "the overrides of keys have reached their limit of {limit} bytes on this shard: clear some, or raise the memory limit"
+    )]
+    OverridesFull {
+        /// The most that they may take.
+        limit: u64,
+    },
     /// The topic was terminated.
     #[error("topic {topic:?} was terminated: it accepts no new messages")]
     Terminated {

@@ -25,6 +25,13 @@ pub enum Reply {
         /// True if the target was not reached. Repeat the request.
         more: bool,
     },
+    /// Redelivery delays were ended.
+    Retried {
+        /// The number of entries that are due now.
+        entries: u64,
+        /// Where to continue, unless the end was reached.
+        next: Option<Position>,
+    },
     /// How far a skip would go.
     SkipPlan(SkipPlan),
     /// The size of a part of a backlog.

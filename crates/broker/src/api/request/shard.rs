@@ -25,10 +25,9 @@ pub enum ShardOp {
     /// [`crate::Reply::Letters`] once they are stored, and synced if both topics are durable, or fails if it
     /// took none. The sender finds the topic's shard.
     DeadLetter(Box<Letters>),
-    /// Removes the records of these topics in one write, which commits their deletion. They may
-    /// belong to any shard, and must be [prepared](crate::NamedOp::PrepareDelete).
-    /// Each name comes with its [`amendments`](crate::FoundTopic::amendments).
-    DeleteRecords(Vec<(String, u32)>),
+    /// Removes the [records](crate::FoundTopic::record_keys) of some topics in one write, which commits their
+    /// deletion. They may belong to any shard, and must be [prepared](crate::NamedOp::PrepareDelete).
+    DeleteRecords(Vec<String>),
     /// Prepares to receive a copy of another shard's durable topic.
     BeginCopy(Box<CopyHead>),
     /// Completes a copy. Replies once the metadata assigns the topic to this shard.

@@ -6,7 +6,7 @@ use pelton_flow::DispatchRate;
 use pelton_storage::Position;
 
 use super::{Fence, Handling, InitialPosition, Lookup, Needs, SeekTo, SkipTo, SubscribeLimits};
-use crate::api::{ConsumerId, Letter};
+use crate::api::{ConsumerId, KeyChange, Letter, Pause};
 
 /// The durable subscription whose unacked messages are a topic's compacted view. It has no
 /// consumers, and backlog quotas ignore it.
@@ -92,7 +92,23 @@ pub enum SubscriptionOp {
     /// Overrides the policy's rate limit. `None` removes the override.
     SetRate(Option<DispatchRate>),
     /// Pauses or resumes dispatch.
-    SetPaused(bool),
+    SetPaused(Pause),
+    /// Changes the override of one key of a keyed pool.
+    SetKey(Box<[u8]>, KeyChange),
+    /// Ends the redelivery delays of the next few entries. Replies with [`crate::Reply::Retried`] once that is as
+    /// durable as the topic.
+    RetryNow(Retries),
+}
+
+/// The entries of a [`SubscriptionOp::RetryNow`].
+#[derive(Clone, Copy, Debug)]
+pub struct Retries {
+    /// The first to consider; `None` for the start.
+    pub from: Option<Position>,
+    /// Whether that is the only one.
+    pub is_single: bool,
+    /// Leaves out those that cannot have the key with this [stored hash](crate::keys::stored_hash).
+    pub key_hash: Option<u32>,
 }
 
 impl SubscriptionOp {
@@ -144,6 +160,11 @@ impl SubscriptionOp {
                 .looks_up(Lookup::Last(subscription)),
             Self::SetProperties(_) => Handling::ordered(Needs::Closed),
             Self::SetRate(_) | Self::SetPaused(_) => changes,
+            // A keyed pool has no lease.
+            Self::SetKey(..) => Handling::changes(Needs::Counts),
+            &Self::RetryNow(Retries { from, .. }) => Handling::immediate(Needs::OwnLeases)
+                .behind(Fence::Data)
+                .looks_up(Lookup::Backlog { subscription, from }),
         }
     }
 }

@@ -16,6 +16,7 @@ mod by_ordinal;
 mod delayed;
 mod log_order;
 mod ordinals;
+mod overrides;
 mod overruns;
 mod rates;
 mod removal;
@@ -29,6 +30,7 @@ mod turns;
 mod tests;
 
 use pelton_flow::Limits;
+use pelton_ordered::OrderedSet;
 
 use self::by_ordinal::ByOrdinal;
 use self::delayed::Delayed;
@@ -39,10 +41,11 @@ use self::rates::{KeyRates, RATE_BYTES};
 use self::table::{KEY_BYTES, Key, KeyTable};
 use self::turns::Turns;
 use crate::keys::hash::narrow_hash;
+use crate::keys::overrides::KeyOverrides;
 use crate::keys::tree::Tree;
 use crate::keys::{AssignError, Owners};
 
-pub(crate) use report::{KeyReport, KeyWait};
+pub(crate) use report::{KeyReport, KeyWait, shown_key};
 pub(crate) use returns::JobWait;
 pub(crate) use turns::Line;
 
@@ -89,8 +92,13 @@ enum Phase {
 
 #[derive(Debug)]
 pub(crate) struct KeyQueues {
-    /// The most jobs of a key that pools hold at once.
+    /// The most jobs of a key that pools hold at once, unless it has an override.
     concurrency: u32,
+    overrides: KeyOverrides,
+    /// The keys in the table that are paused.
+    paused_keys: u64,
+    /// The hashes of the keys that wait for a retry, and whose names have yet to be read.
+    unnamed: OrderedSet<u32>,
     owners: Owners,
     /// The port of each pool that owns keys.
     pools: Vec<u32>,
@@ -125,12 +133,15 @@ impl KeyQueues {
     pub(crate) fn new(owners: Owners, concurrency: u32, rate: Option<Limits>) -> KeyQueues {
         KeyQueues {
             concurrency,
+            overrides: KeyOverrides::default(),
+            paused_keys: 0,
+            unnamed: OrderedSet::new(),
             owners,
             pools: Vec::new(),
             keys: KeyTable::new(),
             turns: Turns::default(),
             log_order: Vec::new(),
-            rates: rate.map(|it| Box::new(KeyRates::new(it))),
+            rates: rate.map(|it| Box::new(KeyRates::new(it, 0))),
             active: ByOrdinal::default(),
             ready: Tree::new(),
             last_place: 0,
@@ -220,8 +231,12 @@ impl KeyQueues {
 
     fn add_key(&mut self, hash: u32) -> KeyId {
         let id = self.keys.add(hash);
+        let rate = match self.overrides.is_empty() {
+            true => None,
+            false => self.flag_override(id),
+        };
         let key = &mut self.keys[id];
-        self.rates.iter_mut().for_each(|it| it.add(id, key.hash));
+        (self.rates.iter_mut()).for_each(|it| it.add(id, key.hash, rate));
         if !self.delayed.is_empty() {
             key.backing_off = self.delayed.of(key.hash).count() as u32;
             self.keys_backing_off += u64::from(key.backing_off > 0);
@@ -299,12 +314,13 @@ impl KeyQueues {
         }
     }
 
-    /// Returns the job that a key may start, apart from its rate.
+    /// Returns the job that a key may start, apart from its rate and its pause.
     #[inline(always)]
     fn next_job(&self, id: KeyId) -> Option<Turn> {
         let key = &self.keys[id];
         if !self.is_exempt(key)
-            && (key.running >= self.concurrency || self.keys.follows_wide_keys(key, &self.delayed))
+            && (key.running >= self.concurrency_of(key)
+                || self.keys.follows_wide_keys(key, &self.delayed))
         {
             return None;
         }
@@ -315,21 +331,21 @@ impl KeyQueues {
     /// Returns whether a job has to wait for the delayed ones of its key.
     fn follows_delayed(&self, turn: &Turn) -> bool {
         let key = &self.keys[turn.key];
-        match self.keeps_order() {
+        match self.keeps_order(key) {
             true => !turn.is_returned || self.delayed.of(key.hash).next() < Some(turn.ordinal),
             false => !turn.is_returned && key.backing_off + key.retries >= self.retries_max(key),
         }
     }
 
-    fn keeps_order(&self) -> bool {
-        self.concurrency == 1
+    fn keeps_order(&self, key: &Key) -> bool {
+        self.concurrency_of(key) == 1
     }
 
     /// Returns whether no limit applies to a key. The jobs without a key are one key like any other
     /// where order is promised.
     #[inline(always)]
     fn is_exempt(&self, key: &Key) -> bool {
-        key.is_keyless() && !self.keeps_order()
+        key.is_keyless() && self.concurrency > 1
     }
 
     /// Returns the number of jobs that may wait for a retry before a key starts only retries.
@@ -370,15 +386,19 @@ impl KeyQueues {
         if let Some(rates) = self.rates.as_mut().filter(|_| self.keys[id].waiting() == 0) {
             rates.end_wait(id);
         }
-        let turn = self
-            .next_job(id)
-            .filter(|_| self.throttled_until_ns(id).is_none());
+        let turn = self.next_job(id).filter(|_| !self.is_withheld(id));
         match (turn, self.turns.line_of(id)) {
             (None, _) if self.is_exempt(&self.keys[id]) => {
                 self.has_keyless_wait |= self.keys[id].queue.len() > 0;
                 self.turns.remove(id);
             }
-            (None, _) => self.turns.remove(id),
+            (None, _) => {
+                let key = &self.keys[id];
+                if key.backing_off > 0 && self.needs_name(id, false) {
+                    self.unnamed.insert(key.hash);
+                }
+                self.turns.remove(id);
+            }
             (Some(_), None) => self.turns.push(self.ring_of(id), id),
             (Some(_), Some(Line::HeldBack)) if self.keys[id].ready > 0 => {
                 self.turns.push(self.ring_of(id), id);
@@ -390,6 +410,7 @@ impl KeyQueues {
         if key.may_leave() {
             self.rates.iter_mut().for_each(|it| it.retire(id, key.hash));
             self.keys_backing_off -= u64::from(key.backing_off > 0);
+            self.paused_keys -= u64::from(key.is_paused);
             self.keys.remove(id);
         }
         if let Some(narrow) = narrow.filter(|&it| it != id) {
@@ -485,6 +506,12 @@ impl KeyQueues {
     #[inline]
     fn throttled_until_ns(&self, id: KeyId) -> Option<u64> {
         self.rates.as_ref()?.throttled_until_ns(id)
+    }
+
+    /// Returns whether a key is paused, or waits for a token.
+    #[inline]
+    fn is_withheld(&self, id: KeyId) -> bool {
+        self.keys[id].is_paused || self.throttled_until_ns(id).is_some()
     }
 
     /// Sets the time for the calls that follow, and ends the waits for tokens that are over.

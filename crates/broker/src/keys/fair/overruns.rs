@@ -84,13 +84,15 @@ impl KeyQueues {
         timeout_ns: Option<u64>,
         now_ns: u64,
     ) {
-        if self.concurrency == 1 {
+        if self.concurrency == 1 && self.overrides.is_empty() && !self.has_overruns() {
             return;
         }
         let mut ordinals = Vec::from_iter(ordinals);
         ordinals.sort_unstable();
         for job in std::mem::take(&mut self.overruns.jobs) {
-            if let Ok(index) = ordinals.binary_search(&job.ordinal) {
+            if let Ok(index) = ordinals.binary_search(&job.ordinal)
+                && !self.keeps_order(&self.keys[job.key])
+            {
                 ordinals.remove(index);
                 self.overruns.jobs.push(job);
             } else {
@@ -99,7 +101,9 @@ impl KeyQueues {
             }
         }
         for ordinal in ordinals {
-            if let Some(&(key, _)) = self.active.get(&ordinal) {
+            if let Some(&(key, _)) = self.active.get(&ordinal)
+                && !self.keeps_order(&self.keys[key])
+            {
                 let since_ns = now_ns;
                 self.overruns.jobs.push(Overrun {
                     ordinal,
@@ -123,7 +127,8 @@ impl KeyQueues {
         own.is_some_and(|own| {
             self.overruns.timeout_ns.is_some()
                 && !self.is_exempt(&self.keys[own.key])
-                && 2 * self.overruns.jobs_of(own.key).count() >= self.concurrency as usize
+                && 2 * self.overruns.jobs_of(own.key).count()
+                    >= self.concurrency_of(&self.keys[own.key]) as usize
         })
     }
 
@@ -179,7 +184,8 @@ impl KeyQueues {
             .filter(|it| it.since_ns + HUNG_NS <= now_ns && !self.is_exempt(&self.keys[it.key]));
         let mut keys = Vec::from_iter(hung.map(|it| u64::from(it.key)));
         keys.sort_unstable();
-        let is_due = (keys.chunk_by(u64::eq)).any(|it| it.len() >= self.concurrency as usize);
+        let is_due = (keys.chunk_by(u64::eq))
+            .any(|it| it.len() >= self.concurrency_of(&self.keys[it[0] as KeyId]) as usize);
         if is_due {
             self.overruns.next_report_ns = now_ns + REPEAT_NS;
         }

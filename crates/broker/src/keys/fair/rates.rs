@@ -1,6 +1,6 @@
-//! The token buckets of the keys of a pool that has a rate by key.
+//! The token buckets of the keys of a pool in which all or some keys have a rate.
 
-use pelton_flow::{Limits, TokenBucket};
+use pelton_flow::{Limits, Rate, TokenBucket};
 
 use super::KeyId;
 use super::resting::Resting;
@@ -21,10 +21,23 @@ pub(super) struct KeyRates {
     /// Whether a key with a [narrow hash](super::table) has rested.
     has_narrow_keys: bool,
     now_ns: u64,
-    throttled_keys: u64,
+    /// Under the pool's rate, and under the rates of single keys.
+    waits: [Waits; 2],
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Waits {
+    /// The keys that are throttled now.
+    keys: u64,
     events: u64,
     /// The time for which keys have been throttled up to `now_ns`, summed over all of them.
-    throttled_ns: u128,
+    ns: u128,
+}
+
+impl Waits {
+    fn ns_after(self, passed_ns: u64) -> u128 {
+        self.ns + u128::from(passed_ns) * u128::from(self.keys)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -35,29 +48,32 @@ struct KeyRate {
     deferred_bytes: u64,
     /// When it has a token again, if it is throttled.
     timer_ns: Option<u64>,
+    has_own_rate: bool,
 }
 
 impl KeyRates {
-    pub(super) fn new(limits: Limits) -> KeyRates {
+    /// The keys that exist, whose ids are below `end`, have no limit.
+    pub(super) fn new(limits: Limits, end: KeyId) -> KeyRates {
         KeyRates {
             limits,
-            keys: Vec::new(),
+            keys: vec![KeyRate::default(); end as usize],
             timers: Tree::new(),
             resting: Resting::default(),
             has_narrow_keys: false,
             now_ns: 0,
-            throttled_keys: 0,
-            events: 0,
-            throttled_ns: 0,
+            waits: Default::default(),
         }
     }
 
     /// Gives a new key its buckets, which are full unless it has had jobs lately.
-    pub(super) fn add(&mut self, key: KeyId, hash: u32) {
+    pub(super) fn add(&mut self, key: KeyId, hash: u32, own: Option<Limits>) {
         let len = self.keys.len().max(key as usize + 1);
         self.keys.resize(len, KeyRate::default());
-        let mut rate = KeyRate::default();
-        let limits = [self.limits.messages, self.limits.bytes];
+        let mut rate = KeyRate {
+            has_own_rate: own.is_some(),
+            ..KeyRate::default()
+        };
+        let limits = self.limits_under(own);
         for ((index, bucket), limit) in (0..).zip(&mut rate.buckets).zip(limits) {
             if limit.is_some() {
                 bucket.set(self.now_ns, limit);
@@ -75,9 +91,29 @@ impl KeyRates {
         self.keys[key as usize] = rate;
     }
 
+    fn limits_under(&self, own: Option<Limits>) -> [Option<Rate>; 2] {
+        let limits = own.as_ref().unwrap_or(&self.limits);
+        [limits.messages, limits.bytes]
+    }
+
+    /// Gives a key its own rate, or that of the pool. It keeps its balance, and its wait is decided anew.
+    pub(super) fn change(&mut self, key: KeyId, own: Option<Limits>) {
+        self.set_timer(key, None);
+        let limits = self.limits_under(own);
+        let rate = &mut self.keys[key as usize];
+        rate.has_own_rate = own.is_some();
+        for (bucket, limit) in rate.buckets.iter_mut().zip(limits) {
+            match limit {
+                Some(_) => bucket.set(self.now_ns, limit),
+                None => *bucket = TokenBucket::default(),
+            }
+        }
+    }
+
     /// Advances the time, and returns a key that has a token again.
     pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<KeyId> {
-        (self.throttled_ns, self.now_ns) = (self.throttled_ns_at(now_ns), now_ns);
+        let passed_ns = now_ns.saturating_sub(std::mem::replace(&mut self.now_ns, now_ns));
+        (self.waits.iter_mut()).for_each(|it| it.ns = it.ns_after(passed_ns));
         self.resting.sweep(now_ns);
         let ((_, key), ()) = self
             .timers
@@ -111,7 +147,7 @@ impl KeyRates {
         let empty = buckets.iter().filter(|it| !it.admits());
         let until_ns = empty.map(|it| it.ready_at_ns(1)).max();
         if until_ns.is_some() {
-            self.events += 1;
+            self.waits_of(key).events += 1;
             self.set_timer(key, until_ns);
         }
         until_ns.is_none()
@@ -160,28 +196,29 @@ impl KeyRates {
         }
     }
 
+    fn waits_of(&mut self, key: KeyId) -> &mut Waits {
+        &mut self.waits[usize::from(self.keys[key as usize].has_own_rate)]
+    }
+
     fn set_timer(&mut self, key: KeyId, at_ns: Option<u64>) {
         if let Some(old_ns) = std::mem::replace(&mut self.keys[key as usize].timer_ns, at_ns) {
             self.timers.remove((old_ns, key));
-            self.throttled_keys -= 1;
+            self.waits_of(key).keys -= 1;
         }
         if let Some(at_ns) = at_ns {
             self.timers.insert((at_ns, key), ());
-            self.throttled_keys += 1;
+            self.waits_of(key).keys += 1;
         }
     }
 
     pub(super) fn throttled_keys(&self) -> u64 {
-        self.throttled_keys
+        self.waits.iter().map(|it| it.keys).sum()
     }
 
-    pub(super) fn events(&self) -> u64 {
-        self.events
-    }
-
-    pub(super) fn throttled_ns_at(&self, now_ns: u64) -> u128 {
+    /// Returns the number of waits and their length in microseconds, under the pool's rate and under those of keys.
+    pub(super) fn waits_at(&self, now_ns: u64) -> [(u64, u64); 2] {
         let passed_ns = now_ns.saturating_sub(self.now_ns);
-        self.throttled_ns + u128::from(passed_ns) * u128::from(self.throttled_keys)
+        (self.waits).map(|it| (it.events, (it.ns_after(passed_ns) / 1_000) as u64))
     }
 
     /// Frees the buckets of the keys from `end` on, which must not exist.

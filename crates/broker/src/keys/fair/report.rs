@@ -6,9 +6,16 @@ use pelton_ordered::CompactSort;
 
 use super::{KeyId, KeyQueues, Phase, Turn};
 use crate::keys::hash::{key_hash, narrow_hash};
+use crate::pause::Pause;
 
 /// A longer key is reported by its start.
 const NAME_BYTES_MAX: usize = 64;
+
+/// Returns the start of a key, which is escaped unless it is UTF-8.
+pub(crate) fn shown_key(key: &[u8]) -> String {
+    let start = &key[..key.len().min(NAME_BYTES_MAX)];
+    str::from_utf8(start).map_or_else(|_| start.escape_ascii().to_string(), str::to_owned)
+}
 
 /// A key with waiting jobs.
 #[derive(Debug)]
@@ -30,9 +37,14 @@ pub(crate) enum KeyWait {
     Busy {
         running: u32,
         backing_off: u32,
+        own_concurrency: Option<u32>,
     },
     Throttled {
         until_ns: u64,
+        has_own_rate: bool,
+    },
+    Paused {
+        until_ms: Option<u64>,
     },
     Turn,
 }
@@ -69,13 +81,10 @@ impl KeyQueues {
         self.rates.as_ref().map_or(0, |it| it.resting().buckets())
     }
 
-    /// Returns the oldest waiting job whose key waits neither for a retry nor for its rate. Linear in
-    /// the keys.
+    /// Returns the oldest waiting job whose key is not paused, and waits neither for a retry nor for its
+    /// rate. Linear in the keys.
     pub(crate) fn first_unblocked(&self) -> Option<u64> {
-        let keys = self
-            .keys
-            .iter()
-            .filter(|it| self.throttled_until_ns(it.0).is_none());
+        let keys = self.keys.iter().filter(|it| !self.is_withheld(it.0));
         let is_unblocked =
             |it: &Turn| self.keys[it.key].backing_off == 0 || !self.follows_delayed(it);
         let fronts = keys
@@ -89,12 +98,17 @@ impl KeyQueues {
             .min()
     }
 
-    /// Returns how often a key has run out of tokens, and the sum of the keys' waits in microseconds.
-    pub(crate) fn throttled(&self, now_ns: u64) -> (u64, u64) {
-        let rates = self.rates.as_ref();
-        rates.map_or((0, 0), |it| {
-            (it.events(), (it.throttled_ns_at(now_ns) / 1_000) as u64)
-        })
+    /// Returns how often a key has run out of tokens, and the sum of the keys' waits in microseconds. The first
+    /// pair is for the rate of the pool, and the second for those of single keys.
+    pub(crate) fn throttled(&self, now_ns: u64) -> [(u64, u64); 2] {
+        (self.rates.as_ref()).map_or([(0, 0); 2], |it| it.waits_at(now_ns))
+    }
+
+    /// Counts the keys that are paused and have waiting jobs. Linear in the keys, if any is paused.
+    pub(crate) fn waiting_paused_keys(&self) -> u64 {
+        let keys = self.keys.iter().take_while(|_| self.has_paused_keys());
+        keys.filter(|it| it.1.is_paused && it.1.waiting() > 0)
+            .count() as u64
     }
 
     /// Returns the job of the first key that may start one.
@@ -108,7 +122,7 @@ impl KeyQueues {
         self.turns.all().flat_map(|id| {
             let places = match self.is_exempt(&self.keys[id]) {
                 true => u32::MAX,
-                false => self.concurrency - self.keys[id].running,
+                false => self.concurrency_of(&self.keys[id]) - self.keys[id].running,
             };
             self.jobs_of(id).take(places as usize)
         })
@@ -140,6 +154,23 @@ impl KeyQueues {
         let key = &self.keys[id];
         let may_wait = key.queue.len() > 0 || (may_hang && self.concurrency > 1);
         !key.was_name_read && may_wait && !key.is_keyless()
+    }
+
+    /// Returns a key that waits for a retry and has no name, with one of its queued jobs. It is returned until it
+    /// has been [given one](KeyQueues::set_name).
+    #[inline]
+    pub(crate) fn next_unnamed(&mut self) -> Option<(KeyId, u64)> {
+        while let Some(&hash) = self.unnamed.first() {
+            if let Some(id) = self
+                .keys
+                .find(hash)
+                .filter(|&it| self.needs_name(it, false))
+            {
+                return Some((id, self.keys[id].queue.front()?));
+            }
+            self.unnamed.pop_first();
+        }
+        None
     }
 
     /// Sets the name of a key, unless it has another hash. That is so for the partition key of a
@@ -178,24 +209,40 @@ impl KeyQueues {
     fn report(&self, id: KeyId) -> KeyReport {
         let key = &self.keys[id];
         let (running, backing_off) = (key.running, key.backing_off);
+        let own = self.override_of(key);
         let (ordinal, wait) = match (self.next_job(id), self.throttled_until_ns(id)) {
-            (Some(turn), Some(until_ns)) => (Some(turn.ordinal), KeyWait::Throttled { until_ns }),
+            _ if key.is_paused => {
+                let until_ms = own.and_then(|it| Pause::ending_at(it.paused_until_ms).until_ms());
+                (
+                    self.front_of(id).map(|it| it.ordinal),
+                    KeyWait::Paused { until_ms },
+                )
+            }
+            (Some(turn), Some(until_ns)) => {
+                let has_own_rate = own.is_some_and(|it| it.rate.is_some());
+                (
+                    Some(turn.ordinal),
+                    KeyWait::Throttled {
+                        until_ns,
+                        has_own_rate,
+                    },
+                )
+            }
             (Some(turn), None) => (Some(turn.ordinal), KeyWait::Turn),
             (None, _) => (
                 self.blocking_job(id),
                 KeyWait::Busy {
                     running,
                     backing_off,
+                    own_concurrency: own.and_then(|it| it.concurrency),
                 },
             ),
         };
+        let name = Some(&key.name[..]).filter(|it| !it.is_empty());
         KeyReport {
             hash: narrow_hash(key.hash),
             is_exempt: self.is_exempt(key),
-            name: (!key.name.is_empty()).then(|| match std::str::from_utf8(&key.name) {
-                Ok(text) => text.to_owned(),
-                Err(_) => key.name.escape_ascii().to_string(),
-            }),
+            name: own.map(|it| &*it.key).or(name).map(shown_key),
             waiting: self.waiting_of(id),
             ordinal,
             wait,
@@ -205,7 +252,7 @@ impl KeyQueues {
     /// Returns the oldest of the jobs that keep a key from starting another.
     fn blocking_job(&self, id: KeyId) -> Option<u64> {
         let key = &self.keys[id];
-        if key.running < self.concurrency || self.is_exempt(key) {
+        if key.running < self.concurrency_of(key) || self.is_exempt(key) {
             return self.delayed.of(key.hash).next();
         }
         let own = self

@@ -44,6 +44,13 @@ impl Resting {
         self.earliest_ns = Some(full_at_ns.min(self.earliest_ns.unwrap_or(u64::MAX)));
     }
 
+    pub(super) fn has(&self, hash: u32) -> bool {
+        self.full_at_ns
+            .range((hash, 0)..=(hash, u8::MAX))
+            .next()
+            .is_some()
+    }
+
     /// Removes a bucket, and returns when it is full.
     pub(super) fn take(&mut self, bucket: Bucket) -> Option<u64> {
         self.full_at_ns.remove(&bucket)

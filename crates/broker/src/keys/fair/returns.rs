@@ -72,7 +72,7 @@ impl KeyQueues {
             self.delayed.insert(key.hash, ordinal);
             self.keys_backing_off += u64::from(key.backing_off == 0);
             key.backing_off += 1;
-        } else if wait == JobWait::Turn || self.keeps_order() {
+        } else if wait == JobWait::Turn || self.keeps_order(&self.keys[id]) {
             self.activate(ordinal, id, Phase::Ready(0));
         } else {
             self.last_place += 1;

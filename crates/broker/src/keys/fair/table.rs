@@ -43,6 +43,9 @@ pub(super) struct Key {
     /// The start of the key itself, for `explain`. It is empty if that is not known.
     pub(super) name: Vec<u8>,
     pub(super) was_name_read: bool,
+    /// Whether it has [an override](super::overrides), and whether that pauses it.
+    pub(super) has_override: bool,
+    pub(super) is_paused: bool,
     /// The next key of its bucket.
     next: Option<KeyId>,
 }

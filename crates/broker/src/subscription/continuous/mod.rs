@@ -16,7 +16,7 @@ use self::sweeps::Sweeps;
 use super::cursor::Cursor;
 use super::cursor::window::State;
 use super::{Lifetime, Removal, SubInfo, Subscription};
-use crate::api::{AckSet, CONTINUOUS_PROPERTY, KeyUpdate};
+use crate::api::{AckSet, CONTINUOUS_PROPERTY, KeyUpdate, SubscriptionProperties};
 use crate::context::Ctx;
 
 pub(crate) use growth::Growth;
@@ -136,8 +136,9 @@ impl Subscription {
         self.compactor().is_some_and(|it| it.applied_end < end)
     }
 
-    /// Starts continuous compaction if this is the view and its properties ask for it.
-    pub(super) fn start_compactor(&mut self, cx: &mut Ctx) {
+    /// Replaces the properties. Starts continuous compaction if this is the view and they ask for it.
+    pub(crate) fn set_properties(&mut self, properties: SubscriptionProperties, cx: &mut Ctx) {
+        self.properties = properties;
         if self.info.is_compaction() && self.properties.contains_key(CONTINUOUS_PROPERTY) {
             self.compactor.get_or_insert_default();
             // Only a timed pass looks for a compactor, so that plain ones need no check.

@@ -5,7 +5,7 @@
 //! entries is held at a gap. A blocked subscription reads no new entries, but still redelivers.
 
 use super::key_shared::hash_of;
-use crate::api::{CapScope, Now, PausedBy, Policy, Reason, SubscriptionKind, Why};
+use crate::api::{CapScope, Now, Pause, PausedBy, Policy, Reason, SubscriptionKind, Why};
 use crate::consumer::{Cap, Consumer, Consumers};
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -31,7 +31,8 @@ pub(crate) struct Backpressure {
     /// True if something was unblocked since the last wake-up.
     needs_pass: bool,
     paused_ns: Option<u64>,
-    paused_by_operator: bool,
+    /// The end of the operator's pause, as from [`Pause::end_ms`].
+    own_pause_end_ms: u64,
 }
 
 /// The start time of each active hold.
@@ -115,8 +116,8 @@ impl Backpressure {
         self.paused_ns.is_some()
     }
 
-    pub(crate) fn is_paused_by_operator(&self) -> bool {
-        self.paused_by_operator
+    pub(crate) fn own_pause(&self) -> Pause {
+        Pause::ending_at(self.own_pause_end_ms)
     }
 
     /// Starts or ends a hold.
@@ -197,12 +198,19 @@ impl Backpressure {
     }
 
     pub(crate) fn pause_reason(&self, now: Now) -> Option<Reason> {
-        let by = if self.paused_by_operator {
-            PausedBy::Operator
-        } else {
-            PausedBy::Policy
+        let why = match self.own_pause() {
+            Pause::Off => Why::Paused {
+                by: PausedBy::Policy,
+            },
+            Pause::UntilMs(until_unix_ms) => Why::PausedUntil {
+                until_unix_ms,
+                left_ms: until_unix_ms.saturating_sub(now.wall_ms),
+            },
+            _ => Why::Paused {
+                by: PausedBy::Operator,
+            },
         };
-        Some(now.reason(self.paused_ns?, Why::Paused { by }))
+        Some(now.reason(self.paused_ns?, why))
     }
 
     #[inline]
@@ -282,12 +290,12 @@ impl Backpressure {
         self.set_hold(|it| &mut it.gap_ns, held.then_some(now_ns))
     }
 
-    fn set_paused_by_operator(&mut self, paused: bool) {
-        self.paused_by_operator = paused;
+    fn set_own_pause(&mut self, pause: Pause, now_ms: u64) {
+        self.own_pause_end_ms = pause.end_ms(now_ms);
     }
 
     fn update_pause(&mut self, policy: &Policy, now_ns: u64) {
-        let paused = self.paused_by_operator || policy.dispatch_paused;
+        let paused = self.own_pause_end_ms > 0 || policy.dispatch_paused;
         self.paused_ns = paused.then(|| self.paused_ns.unwrap_or(now_ns));
     }
 
@@ -411,9 +419,10 @@ impl Subscription {
         }
     }
 
-    pub(crate) fn set_paused(&mut self, paused: bool, cx: &mut Ctx) {
-        self.backpressure.set_paused_by_operator(paused);
+    pub(crate) fn set_paused(&mut self, pause: Pause, cx: &mut Ctx) {
+        self.backpressure.set_own_pause(pause, cx.now.wall_ms);
         self.update_pause(cx);
+        self.arm_timer(cx);
     }
 
     /// Applies the pause state and wakes every consumer. Acks, timers and elections continue during

@@ -200,6 +200,7 @@ impl Subscription {
         if let Some(new) = self.selector.keyed_pool_mut() {
             new.queues
                 .set_keyless_waiting_max(cx.tracking.keyless_waiting_max());
+            (new.queues).set_overrides(self.overrides.table(), cx.now.mono_ns);
             has_delayed =
                 (old.keyed_pool_mut()).is_some_and(|old| new.queues.inherit(&mut old.queues));
         }

@@ -33,6 +33,7 @@ fn rank(reason: &Reason) -> Rank {
     match reason.why {
         Why::KeyBusy { .. }
         | Why::KeyRateLimited { .. }
+        | Why::KeyPaused { .. }
         | Why::WorkersHung { .. }
         | Why::JobRunning { .. }
         | Why::DeadLetterBlocked { .. }

@@ -31,7 +31,9 @@ pub(super) fn explain(pool: &KeyedPool, slot: TopicSlot, cx: &Ctx) -> Vec<Why> {
             KeyWait::Busy {
                 running,
                 backing_off,
+                own_concurrency,
             } => Why::KeyBusy {
+                own_concurrency,
                 hash,
                 key,
                 position,
@@ -39,7 +41,19 @@ pub(super) fn explain(pool: &KeyedPool, slot: TopicSlot, cx: &Ctx) -> Vec<Why> {
                 running,
                 backing_off,
             },
-            KeyWait::Throttled { until_ns } => Why::KeyRateLimited {
+            KeyWait::Paused { until_ms } => Why::KeyPaused {
+                hash,
+                key,
+                position,
+                waiting,
+                until_unix_ms: until_ms,
+                left_ms: until_ms.map(|it| it.saturating_sub(cx.now.wall_ms)),
+            },
+            KeyWait::Throttled {
+                until_ns,
+                has_own_rate,
+            } => Why::KeyRateLimited {
+                has_own_rate,
                 hash,
                 key,
                 position,
@@ -78,6 +92,8 @@ pub(super) fn wait(pool: &KeyedPool, has_backoffs: bool) -> Wait {
         Wait::KeyLookAheadFull
     } else if pool.queues.throttled_keys() > 0 {
         Wait::RateLimited
+    } else if pool.queues.has_paused_keys() {
+        Wait::Paused
     } else if has_backoffs {
         Wait::RedeliveryDelay
     } else {

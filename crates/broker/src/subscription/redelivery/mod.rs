@@ -19,6 +19,7 @@ mod records;
 mod rejected;
 pub(super) mod release;
 pub(super) mod replay;
+mod retry_now;
 mod status;
 mod stored;
 mod timeout;

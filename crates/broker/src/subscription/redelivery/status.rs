@@ -33,11 +33,6 @@ impl Subscription {
 
     fn status_of(&self, ordinal: u64, jobs: &[(u64, u64)], cx: &Ctx) -> EntryStatus {
         let (history, mut consumer) = (&self.per_entry.history, None);
-        // A delay from before the restart is resumed only when dispatch reaches its entry.
-        let backs_off = || {
-            history.has_restored_delay(ordinal)
-                && history.due_ms(ordinal, cx.now) > Some(cx.now.wall_ms)
-        };
         let state = match self.cursor.state(ordinal) {
             // A pool also holds the entries that none of its workers has taken yet.
             State::Held(port)
@@ -50,8 +45,14 @@ impl Subscription {
                 consumer = Some(cx.consumers[port].name().to_owned());
                 EntryState::Delivered
             }
-            State::Unread | State::Replay if backs_off() => EntryState::BackingOff,
+            it @ (State::Unread | State::Replay) if history.backs_off(ordinal, it, cx.now) => {
+                EntryState::BackingOff
+            }
             State::Held(_) | State::Unread | State::Replay => EntryState::Waiting,
+            // The suspect of a crash waits for its turn, and has no time.
+            State::RedeliveryDelay if history.due_ms(ordinal, cx.now).is_none() => {
+                EntryState::Waiting
+            }
             State::RedeliveryDelay => EntryState::BackingOff,
             State::DeliveryDelay => EntryState::Delayed,
             State::DeadLettering => EntryState::GivenUp,

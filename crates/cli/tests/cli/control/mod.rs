@@ -8,3 +8,4 @@ mod guide;
 mod peek;
 mod profiling;
 mod reports;
+mod steering;

@@ -1,8 +1,8 @@
 //! Listing the jobs that wait.
 
+use pelton::Driver;
 use pelton::consumers::{EntryState, Jobs, PeekedMessage};
 use pelton::error::ErrorKind;
-use pelton::{Driver, Topic};
 
 use super::*;
 

@@ -103,6 +103,19 @@ pub(super) enum Event {
         sub: usize,
         is_paused: bool,
     },
+    /// Unless it `is_done`, the call has failed on some partition.
+    KeySet {
+        sub: usize,
+        key: u32,
+        setting: KeySetting,
+        is_done: bool,
+    },
+    /// `retry_now` was called, and the entries `backing_off` had been listed in that state.
+    Retried {
+        sub: usize,
+        chosen: Chosen,
+        backing_off: Vec<usize>,
+    },
     /// With `is_new`, the subscription has delivered nothing in this run.
     RateSet {
         sub: usize,
@@ -132,6 +145,23 @@ pub(super) enum Event {
     Found {
         backlogs: Vec<BTreeMap<usize, Seen>>,
     },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum KeySetting {
+    /// A wall time, which is 0 for no pause.
+    PausedUntil(u64),
+    Rate(Option<Rate>),
+    Concurrency(Option<usize>),
+}
+
+/// Some jobs of a subscription.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Chosen {
+    All,
+    Key(u32),
+    /// With its partition.
+    At(usize, Position),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -315,6 +345,19 @@ pub(super) enum Moment {
     },
     Peek {
         topic: usize,
+    },
+    /// All pages of the chosen jobs have been read.
+    Listed {
+        sub: usize,
+        chosen: Chosen,
+        jobs: Vec<PeekedMessage>,
+    },
+    /// All jobs were listed `before` and `after` a call of `retry_now`, which has returned `count`.
+    Retried {
+        chosen: Chosen,
+        count: u64,
+        before: Vec<PeekedMessage>,
+        after: Vec<PeekedMessage>,
     },
     View {
         topic: usize,

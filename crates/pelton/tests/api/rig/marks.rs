@@ -115,6 +115,12 @@ const SAMPLED: &[(&str, Evidence)] = &[
     ("key concurrency", |it| {
         it.sub.key_concurrency > 1 && it.stats.unacked_messages > 1
     }),
+    ("key pause", |it| {
+        it.keys.is_some_and(|it| it.paused_keys > 0)
+    }),
+    ("key's own rate", |it| {
+        it.keys.is_some_and(|it| it.override_throttle_events > 0)
+    }),
     ("key rate", |it| {
         it.keys.is_some_and(|it| it.throttle_events > 0)
     }),

@@ -69,6 +69,16 @@ pub(super) enum Step {
     Resubscribe,
     /// Pauses a subscription one time in three, and otherwise resumes it.
     SetPaused,
+    /// Pauses a pool for a time, and waits for the end of that.
+    PauseBriefly,
+    /// Pauses a key of a keyed pool, with or without an end, or resumes it.
+    PauseKey,
+    /// Sets or clears the rate or the concurrency of a key.
+    LimitKey,
+    /// Ends the backoff of all jobs of a subscription, of a key or of one position.
+    RetryNow,
+    /// Lists the jobs of a subscription or of a key in small pages.
+    List,
     SetRate,
     Limit,
     /// Sets what a subscription, its topic and the engine have already.

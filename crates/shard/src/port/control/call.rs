@@ -9,7 +9,7 @@ use pelton_broker::storage::{Durability, Position, ReserveBlocks};
 use pelton_broker::{
     BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
     InitialPosition, LastPosition, Letter, NamedOp, OpenProducer, OpenedProducer, Paged, Policy,
-    Reply, Request, RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe,
+    Reply, Request, RequestError, Retries, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe,
     SubscriptionOp, TopicId, TopicMemory, TopicOp, TopicStats, TopicSummary, WriterState,
 };
 
@@ -201,6 +201,18 @@ impl ShardCall<()> {
             key_hash,
         };
         call!(Request::Subscription(topic, name.to_owned(), op), Reply::Entries(it) => *it)
+    }
+
+    /// Sends [`SubscriptionOp::RetryNow`]. Returns the entries that are due now, and where to continue.
+    #[must_use]
+    pub fn retry_now(
+        topic: TopicId,
+        name: &str,
+        retries: Retries,
+    ) -> ShardCall<(u64, Option<Position>)> {
+        let request =
+            Request::Subscription(topic, name.to_owned(), SubscriptionOp::RetryNow(retries));
+        call!(request, Reply::Retried { entries, next } => (entries, next))
     }
 
     /// Sends [`SubscriptionOp::TakeBack`].

@@ -274,7 +274,7 @@ impl World {
             self.ask(Request::Subscription(
                 self.topic,
                 sub.to_string(),
-                SubscriptionOp::SetPaused(paused),
+                SubscriptionOp::SetPaused(paused.into()),
             ))?;
             self.model.sub(sub).is_paused = paused;
         }

@@ -8,6 +8,7 @@
 //! meanwhile, but leave it a permit and a token. Otherwise the keys whose jobs are in memory would
 //! take them all. A pool that runs short of jobs meanwhile gets them from a [sweep].
 
+mod names;
 mod reads;
 mod scan;
 mod sweep;
@@ -290,13 +291,11 @@ impl KeyedPass<'_> {
     /// and by the time that someone asks, no job of a stuck key may be in memory.
     #[inline(always)]
     fn read_name(&mut self, key: KeyId, ordinal: u64, may_hang: bool) {
-        if self.pool().queues.needs_name(key, may_hang)
-            && let Some(read_keys) = self.cx.format.read_keys
-            && let Some((block, at, _)) = self.cx.log.run(self.sub.slot(), ordinal, 1)
+        let slot = self.sub.slot();
+        if let Some(pool) = self.sub.selector.keyed_pool_mut()
+            && pool.queues.needs_name(key, may_hang)
         {
-            let queues = &mut self.pool().queues;
-            read_keys(&block, at, &mut |it| queues.set_name(key, Some(it.key)));
-            queues.set_name(key, None);
+            names::read(&mut pool.queues, key, (slot, ordinal), self.cx);
         }
     }
 
@@ -313,6 +312,7 @@ impl KeyedPass<'_> {
             sub.reads.begin_wait(since_ns);
         }
         if let Some(pool) = sub.selector.keyed_pool_mut() {
+            names::read_stuck(&mut pool.queues, &mut sub.reads, &sub.info, cx);
             let find = |from, end| (sub.cursor.window()).find(from..end, |it| it == State::Unread);
             let read = pool.scan.first_unread(find);
             sub.cursor.read_to(read);

@@ -94,6 +94,8 @@ impl Subscription {
             stats: _,
             samples: _,
             warnings: _,
+            // Only keyed pools obey them, and those get no lease.
+            overrides: _,
             properties: _,
         } = self;
         let (ports, chunks) = (members.ports(), &per_entry.chunks);

@@ -1,4 +1,4 @@
-//! No key of a pool exceeds its `key_concurrency` or its `key_rate`.
+//! No key of a pool exceeds its concurrency or its rate, whether those are its own or the pool's.
 //!
 //! `FreeWorkers` checks the other side: a key that is within its limits does not wait.
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Checker;
-use crate::rig::event::Event;
+use crate::rig::event::{Event, KeySetting};
 use crate::rig::history::History;
 use crate::rig::plan::BATCH_MAX;
 
@@ -21,6 +21,16 @@ pub(super) struct KeyLimits {
 
 impl Checker for KeyLimits {
     fn check(&mut self, event: &Event, history: &History<'_>) {
+        if let Event::KeySet {
+            sub,
+            key,
+            setting: KeySetting::Rate(_),
+            ..
+        } = *event
+        {
+            // The key has at most the burst of its new rate.
+            self.paid.retain(|it, _| (it.0.1, it.2) != (sub, key));
+        }
         let Event::Started {
             attempt,
             entry,
@@ -39,6 +49,10 @@ impl Checker for KeyLimits {
         else {
             return;
         };
+        if history.key(by.sub, key).is_doubted {
+            return;
+        }
+        let concurrency = history.key_concurrency(by.sub, key);
         let running = self
             .running
             .entry((by.sub, sent.partition, key))
@@ -49,18 +63,18 @@ impl Checker for KeyLimits {
         });
         running.push(attempt);
         assert!(
-            running.len() <= plan.key_concurrency,
+            running.len() <= concurrency,
             "s{} runs the attempts {running:?} of one key",
             by.sub
         );
 
-        if let Some(rate) = plan.key_rate {
+        if let Some(rate) = history.key_rate(by.sub, key) {
             let paid = self
                 .paid
                 .entry(((by.member, by.sub), sent.partition, key))
                 .or_default();
             *paid = history.now.max(*paid) + rate.time_of(seen.messages.len() as u32);
-            let excess = plan.key_concurrency as u32 * BATCH_MAX + BATCH_MAX - 1;
+            let excess = concurrency as u32 * BATCH_MAX + BATCH_MAX - 1;
             assert!(
                 *paid <= history.now + rate.time_of(rate.burst + excess),
                 "a key of s{} exceeds its rate with {seen:?}",

@@ -25,7 +25,7 @@ impl Checker for Keys {
                 let plan = &history.plan.subs[by.sub];
                 // A job that was due waits again if the clock is set back.
                 let is_ordered = plan.is_keyed_pool()
-                    && plan.key_concurrency == 1
+                    && history.keeps_key_order(by.sub, sent.key)
                     && !(sent.due.is_some() && history.has_clock_steps);
                 // The rest of a batch may follow its own timeout.
                 let is_rest = seen.is_part && history.job(by.sub, entry).starts > 0;

@@ -31,6 +31,7 @@ mod retries;
 mod settings;
 mod shutdown;
 mod starts;
+mod steering;
 mod stops;
 mod timers;
 mod turns;
@@ -91,6 +92,7 @@ pub(super) fn general() -> Vec<Box<dyn Checker>> {
         Box::new(settings::Settings),
         Box::new(view::View),
         Box::new(peek::Peek),
+        Box::new(steering::Steering),
         Box::new(shutdown::Shutdown),
     ]
 }

@@ -76,7 +76,8 @@ impl Order {
             }
         }
         // A delayed entry joins the order when it is due, and a suspect of a crash waits its turn.
-        let is_unordered = plan.kind == Shared || (by.is_pool && plan.key_concurrency > 1);
+        let keeps_order = history.keeps_key_order(by.sub, entry.key);
+        let is_unordered = plan.kind == Shared || (by.is_pool && !keeps_order);
         let is_exempt = joins_late || (history.crashes > 0 && is_unordered);
         // A consumer can still receive what was evicted from its window, after its key has moved on.
         let may_be_late = !by.is_pool
@@ -86,9 +87,7 @@ impl Order {
         let is_promised = match plan.kind {
             Shared => is_alone,
             // Two pools can each have a job of a key that allows several at once.
-            KeyShared => {
-                plan.limited_key(entry.key).is_some() && (plan.key_concurrency == 1 || is_alone)
-            }
+            KeyShared => plan.limited_key(entry.key).is_some() && (keeps_order || is_alone),
             _ => true,
         };
         if is_promised && !(is_exempt || may_be_late) && history.job(by.sub, serial).starts == 0 {

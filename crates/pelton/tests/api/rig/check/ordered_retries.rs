@@ -118,6 +118,11 @@ impl Checker for OrderedRetries {
             !plan.is_individual() && !plan.writes()
         };
         match *event {
+            Event::Retried { sub, chosen, .. } => {
+                let own = self.failed.range_mut((sub, 0)..=(sub, usize::MAX));
+                (own.filter(|it| history.is_chosen(it.0.1, chosen)))
+                    .for_each(|it| *it.1 = Duration::ZERO);
+            }
             Event::Started {
                 attempt,
                 entry,

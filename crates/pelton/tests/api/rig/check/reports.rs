@@ -117,9 +117,29 @@ impl Truth {
                 u64::from(count) <= most && name.as_ref().is_none_or(is_same)
             })
         };
+        // A key with an override always has its name.
+        let own_key = |name: &Option<String>| {
+            Some(u32::from_le_bytes(
+                name.as_ref()?.as_bytes().try_into().ok()?,
+            ))
+        };
         match why {
             Why::CaughtUp { .. } => !self.has_due_job,
-            Why::Paused { .. } => known.is_paused,
+            Why::Paused { .. } | Why::PausedUntil { .. } => known.is_paused,
+            Why::KeyPaused { key, waiting, .. } => {
+                let since = history.now.saturating_sub(history.plan.slack);
+                own_key(key).is_some_and(|it| history.may_be_key_paused(sub, it, since))
+                    && has_waiting(key, *waiting)
+            }
+            Why::KeyRateLimited {
+                key,
+                waiting,
+                has_own_rate: true,
+                ..
+            } => {
+                own_key(key).is_some_and(|it| history.key(sub, it).rate.is_some())
+                    && has_waiting(key, *waiting)
+            }
             Why::RateLimited { .. } => known.rate.is_some(),
             Why::Delayed { .. } => self.may_be_delayed,
             // After a restart, a pass has to reach an entry before it counts.

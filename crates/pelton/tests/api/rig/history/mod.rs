@@ -7,6 +7,7 @@ mod attempts;
 mod job;
 mod ready;
 mod resets;
+mod steering;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -115,6 +116,7 @@ pub(super) struct SubHistory {
     pub(super) is_paused: bool,
     pub(super) rate: Option<Rate>,
     pub(super) has_sought: bool,
+    pub(super) keys: steering::Keys,
     /// For each key, the latest time until which its rate pays for its starts so far.
     keys_paid: BTreeMap<u32, Duration>,
     /// The number of the event with which its last seek began.
@@ -352,6 +354,17 @@ impl<'p> History<'p> {
             } => self.seek(sub, to, is_new, is_rewind),
             Event::Doubted { sub } => self.doubt(sub),
             Event::Paused { sub, is_paused } => self.subs[sub].is_paused = is_paused,
+            Event::KeySet {
+                sub,
+                key,
+                setting,
+                is_done,
+            } => self.set_key(sub, key, setting, is_done),
+            Event::Retried {
+                sub,
+                chosen,
+                ref backing_off,
+            } => self.retry_now(sub, chosen, backing_off),
             Event::Limited { topic, limit } => self.limit(topic, limit),
             Event::Terminated { topic } => self.topics[topic].is_terminated = true,
             Event::Deleted { topic } => self.forget(topic),

@@ -32,16 +32,17 @@ impl History<'_> {
                 && !is_due(job)
                 && let Some(key) = plan.limited_key(self.entries[entry].key)
             {
-                let has_left =
-                    plan.key_concurrency > 1 && matches!(job.state, State::Waiting { .. });
+                let has_left = self.key_concurrency(sub, key) > 1
+                    && matches!(job.state, State::Waiting { .. });
                 let counts = busy.entry(key).or_default();
                 *counts = (counts.0 + usize::from(!has_left), counts.1 + 1);
             }
         }
         let is_free = move |key: u32| {
             let (places, backing_off) = busy.get(&key).copied().unwrap_or_default();
-            let tokens = plan.key_rate.zip(known.keys_paid.get(&key));
-            places < plan.key_concurrency
+            let tokens = self.key_rate(sub, key).zip(known.keys_paid.get(&key));
+            places < self.key_concurrency(sub, key)
+                && !self.may_be_key_paused(sub, key, since)
                 && backing_off < BACKING_OFF_MAX
                 && tokens.is_none_or(|(rate, &paid)| paid <= since + rate.time_of(rate.burst - 1))
         };
@@ -58,7 +59,9 @@ impl History<'_> {
     pub(super) fn charge_key(&mut self, sub: usize, entry: usize) {
         let entry = &self.entries[entry];
         let plan = &self.plan.subs[sub];
-        if let Some((rate, key)) = plan.key_rate.zip(plan.limited_key(entry.key)) {
+        if let Some(key) = plan.limited_key(entry.key)
+            && let Some(rate) = self.key_rate(sub, key)
+        {
             let paid = self.subs[sub].keys_paid.entry(key).or_default();
             *paid = self.now.max(*paid) + rate.time_of(entry.messages);
         }

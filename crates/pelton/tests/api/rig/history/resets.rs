@@ -26,6 +26,9 @@ impl History<'_> {
         let is_retained = self.plan.topic_of(sub).is_retained || is_whole;
         let (unknown, crashes) = (self.unknown_job(), self.counted_crashes());
         self.subs[sub].has_sought = true;
+        if is_new {
+            self.subs[sub].keys.clear();
+        }
         self.begin_epoch(sub);
         let (began, flushed) = (self.subs[sub].seek_began, self.subs[sub].flushed);
         // When memory is short, a lossy subscription drops entries, and compaction then thins their batches.
@@ -72,6 +75,7 @@ impl History<'_> {
     }
 
     pub(super) fn doubt(&mut self, sub: usize) {
+        (self.subs[sub].keys.values_mut()).for_each(|it| it.is_doubted = true);
         self.begin_epoch(sub);
         for job in self.subs[sub].jobs.values_mut() {
             (job.state, job.messages, job.is_optional) = (State::Unsure, None, true);
@@ -92,6 +96,7 @@ impl History<'_> {
         let back = Duration::from_millis(ms.min(0).unsigned_abs());
         self.has_clock_steps = true;
         self.wall_lag += back;
+        self.delay_resumes(back);
         for job in self.subs.iter_mut().flat_map(|it| it.jobs.values_mut()) {
             if let State::Waiting { earliest, latest } = &mut job.state {
                 (*earliest, *latest) = (Duration::ZERO, latest.saturating_add(back));

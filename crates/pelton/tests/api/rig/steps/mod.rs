@@ -8,6 +8,7 @@ mod operating;
 mod reading;
 mod receiving;
 mod sending;
+mod steering;
 mod stopping;
 mod waiting;
 mod writing;
@@ -88,6 +89,11 @@ impl Run<'_, '_> {
             Step::Seek | Step::Rewind => self.seek(matches!(step, Step::Rewind))?,
             Step::Resubscribe => self.resubscribe()?,
             Step::SetPaused => self.set_paused(self.pick_sub(|_| true)?, world.one_in(3))?,
+            Step::PauseBriefly => self.pause_briefly()?,
+            Step::PauseKey => self.pause_key()?,
+            Step::LimitKey => self.limit_key()?,
+            Step::RetryNow => self.retry_now()?,
+            Step::List => self.list()?,
             Step::SetRate => {
                 let sub = self.pick_sub(|it| it.rates.len() > 1)?;
                 self.set_rate(sub, world.pick(&plan.subs[sub].rates), false)?;

@@ -205,6 +205,7 @@ impl Run<'_, '_> {
         self.make_room();
         for (sub, plan) in self.plan.subs.iter().enumerate() {
             self.set_paused(sub, false);
+            self.clear_overrides(sub);
             if plan.rates.len() > 1 {
                 self.set_rate(sub, None, false);
             }

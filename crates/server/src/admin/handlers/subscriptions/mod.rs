@@ -1,7 +1,8 @@
-//! Creates and pauses subscriptions, and moves their cursors.
+//! Creates subscriptions, and moves their cursors.
 
 pub(in crate::admin) mod backlog;
 pub(in crate::admin) mod letters;
+pub(in crate::admin) mod steering;
 pub(in crate::admin) mod subscription_properties;
 
 use pelton_shard::broker::{
@@ -111,10 +112,6 @@ async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPo
         )));
     }
     topic.operate(Operation::Subscribe { name, earliest }).await
-}
-
-pub(in crate::admin) async fn set_paused(sub: Subscription<'_>, paused: bool) -> Result {
-    sub.change(SubscriptionChange::SetPaused(paused)).await
 }
 
 /// Seeks or rewinds to a publish time, or without one to the position in the body.

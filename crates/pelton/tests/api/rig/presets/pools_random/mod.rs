@@ -268,6 +268,35 @@ fn keys_take_turns_within_their_limits() {
     );
 }
 
+/// A keyed pool whose keys are paused, limited and retried while it runs.
+fn draw_steered(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>) -> Plan {
+    // The checkers of turns know only the limits of the pool.
+    let mut plan = draw_fair(world, &mut Vec::new());
+    checkers.extend([
+        Box::new(Backlog) as Box<dyn Checker>,
+        Box::new(Timers),
+        Box::new(Reports),
+    ]);
+    plan.steps.extend([
+        (1, Step::PauseBriefly),
+        (8, Step::PauseKey),
+        (8, Step::LimitKey),
+        (8, Step::RetryNow),
+        (3, Step::List),
+    ]);
+    plan.steps_max = plan.steps_max.min(500);
+    plan
+}
+
+#[test]
+fn keys_obey_their_overrides_and_retries_on_demand() {
+    campaign(
+        draw_steered,
+        1,
+        &["key pause", "key's own rate", "move", "partition"],
+    );
+}
+
 /// There are 50 jobs for each kill, and `PELTON_POOL_KILLS` sets the kills of a seed.
 #[test]
 fn keyed_jobs_keep_their_order_through_failures_timeouts_and_kills() {

@@ -280,6 +280,10 @@ def dead_letter(cluster, client, topic):
     reject(b"after")
     same(read(client, letters), [b"before", b"after"])
     same(read(client, topic), [])
+    source = f"{topic_path(topic)}/subscription/s"
+    same([it["payload"] for it in node.get(f"{source}/deadLetters")[0]["messages"]], ["before", "after"])
+    same(node.call("POST", f"{source}/returnDeadLetters").json(), {"returned": 2})
+    same(read(client, topic), [b"before", b"after"])
 
 
 def delay(_cluster, client, topic):

@@ -36,6 +36,13 @@ pub(crate) enum Call {
         task: Task,
         restricted_to: Option<String>,
     },
+    /// Gives dead letters back to a subscription, and returns how many it has taken. An error has an HTTP status.
+    TakeBack {
+        topic: String,
+        subscription: String,
+        letters: Vec<LetterContent>,
+        restricted_to: Option<String>,
+    },
     /// Returns the version of a dead letter's schema, registering it if it is new.
     ImportSchema {
         topic: String,
@@ -182,7 +189,7 @@ pub(crate) fn decode<T: DeserializeOwned>(answer: Result<Vec<u8>, String>) -> Re
     })
 }
 
-/// The first of some [`Letters`], with its bytes in base64.
+/// The first of some [`Letters`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RemoteLetter {
     topic: String,
@@ -191,6 +198,13 @@ pub(crate) struct RemoteLetter {
     /// An index into [`DURABILITIES`].
     durability: usize,
     initial_subscription: String,
+    #[serde(flatten)]
+    content: LetterContent,
+}
+
+/// A [`Letter`], with its bytes in base64.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LetterContent {
     messages: u32,
     key_hash: u32,
     properties: String,
@@ -207,17 +221,9 @@ const DURABILITIES: [Durability; 4] = [
 ];
 const ENCODINGS: [Encoding; 3] = [Encoding::Unknown, Encoding::Native, Encoding::Pulsar];
 
-impl From<Letters> for RemoteLetter {
-    fn from(mut letters: Letters) -> RemoteLetter {
-        let letter = letters.all.swap_remove(0);
-        RemoteLetter {
-            topic: letters.topic,
-            claimant: letters.claimant,
-            durability: DURABILITIES
-                .iter()
-                .take_while(|it| **it != letters.durability)
-                .count(),
-            initial_subscription: letters.initial_subscription,
+impl From<Letter> for LetterContent {
+    fn from(letter: Letter) -> LetterContent {
+        LetterContent {
             messages: letter.messages,
             key_hash: letter.key_hash,
             properties: STANDARD.encode(letter.properties),
@@ -230,25 +236,45 @@ impl From<Letters> for RemoteLetter {
     }
 }
 
+impl LetterContent {
+    pub(crate) fn decode(self) -> Option<Letter> {
+        Some(Letter {
+            messages: self.messages,
+            key_hash: self.key_hash,
+            properties: STANDARD.decode(self.properties).ok()?,
+            body: STANDARD.decode(self.body).ok()?,
+            encoding: *ENCODINGS.get(self.encoding)?,
+        })
+    }
+}
+
+impl From<Letters> for RemoteLetter {
+    fn from(mut letters: Letters) -> RemoteLetter {
+        RemoteLetter {
+            content: letters.all.swap_remove(0).into(),
+            topic: letters.topic,
+            claimant: letters.claimant,
+            durability: DURABILITIES
+                .iter()
+                .take_while(|it| **it != letters.durability)
+                .count(),
+            initial_subscription: letters.initial_subscription,
+        }
+    }
+}
+
 impl RemoteLetter {
     pub(crate) fn topic(&self) -> &str {
         &self.topic
     }
 
     pub(crate) fn decode(self) -> Option<Letters> {
-        let letter = Letter {
-            messages: self.messages,
-            key_hash: self.key_hash,
-            properties: STANDARD.decode(self.properties).ok()?,
-            body: STANDARD.decode(self.body).ok()?,
-            encoding: *ENCODINGS.get(self.encoding)?,
-        };
         Some(Letters {
             topic: self.topic,
             claimant: self.claimant,
             durability: *DURABILITIES.get(self.durability)?,
             initial_subscription: self.initial_subscription,
-            all: vec![letter],
+            all: vec![self.content.decode()?],
             ..Letters::default()
         })
     }

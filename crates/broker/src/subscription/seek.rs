@@ -274,7 +274,11 @@ impl Subscription {
         self.delayed.clear();
         self.per_entry.overtaken = None;
         self.lease_state.forget_left_behind();
-        let skipped = self.cursor.skipped_by(ordinal, &acks, self.slot(), &cx.log);
+        let mut missed = self.cursor.skipped_by(ordinal, &acks, self.slot(), &cx.log);
+        // A reader or a lossy subscription seeks in order to start afresh.
+        if self.keeps_backlog() && ordinal >= self.floor() {
+            missed += self.missed.take_before(u64::MAX);
+        }
         self.cursor.reset(ordinal, &acks);
         if let Some(pool) = self.selector.keyed_pool_mut() {
             pool.queues.forget_delayed();
@@ -284,7 +288,7 @@ impl Subscription {
         self.per_entry.chunks = Chunks::default();
         self.reset_attempts(cx);
         self.missed = Missed::default();
-        self.missed.add(skipped);
+        self.missed.add(missed);
         self.stats.on_seek(ordinal);
         self.samples.remove(&(0..u64::MAX));
         self.on_placed(appended, &mut cx.log);

@@ -1,8 +1,8 @@
 //! Lists, returns and discards the dead letters of a subscription, for the library and the server.
 //!
 //! Letters are the backlog of a subscription on another topic, which is their *store*. A program names the
-//! subscription that gave them up. [`stores`] finds every store that it can have used, and the operations pass
-//! over the letters of other sources there.
+//! subscription that gave them up. [`stores`] finds the stores under its default names and in its present policy,
+//! and the operations pass over the letters of other sources there.
 
 mod settle;
 

@@ -17,11 +17,13 @@ use pelton_shard::{Caller, ShardCall};
 use pelton_wire::Entry;
 use serde::{Deserialize, Serialize};
 
-use super::{Store, find};
+use super::Store;
 use crate::backlog::is_of_key;
 
 /// The letters that one request appends, to keep the shard's turn short.
 const LETTERS_MAX: usize = 128;
+
+const NO_SOURCE: &str = "the engine has recorded no source for it";
 
 /// The properties that an entry got when it became a dead letter.
 const LETTER_PROPERTIES: [&str; 9] = [
@@ -131,7 +133,7 @@ impl Settlement {
             let chosen = Vec::from_iter(chosen);
             let settled = match self.fate {
                 Fate::Return => self.send_all_back(caller, &chosen).await,
-                Fate::Discard => Vec::from_iter(chosen.iter().map(|it| it.0.block.position(it.1))),
+                Fate::Discard => self.only_letters(&chosen),
             };
             if !settled.is_empty() {
                 self.done += settled.len() as u64;
@@ -176,6 +178,18 @@ impl Settlement {
             .get_or_insert_with(|| (position, why.to_owned()));
     }
 
+    /// Returns the positions of the entries that are dead letters. Their topic may have live messages too.
+    fn only_letters(&mut self, all: &[(&Run, u32)]) -> Vec<Position> {
+        let mut letters = Vec::new();
+        for &(run, slot) in all {
+            match LetterSource::of_letter(run.block.properties(slot)) {
+                Some(_) => letters.push(run.block.position(slot)),
+                None => self.fail(run.block.position(slot), NO_SOURCE),
+            }
+        }
+        letters
+    }
+
     /// Appends letters to their sources, and returns the positions of those that are stored there.
     async fn send_all_back<C: Caller>(&mut self, caller: &C, all: &[(&Run, u32)]) -> Vec<Position> {
         let (mut letters, mut returned) = (Vec::new(), Vec::new());
@@ -210,27 +224,24 @@ async fn send_back<C: Caller>(
         let why = C::describe(error).replace(": the append will be retried", "");
         format!("its source {topic:?} did not take it: {why}")
     };
-    let id = match find(caller, topic).await.map_err(describe) {
-        Ok(found) => found.id,
-        Err(why) => {
-            rest.iter().for_each(|it| outcome.fail(it.0, &why));
-            return Vec::new();
-        }
-    };
     let (mut returned, mut most) = (Vec::new(), LETTERS_MAX);
     while !rest.is_empty() {
         let letters = Vec::from_iter(rest.iter().take(most).map(|it| it.2.clone()));
-        match caller
-            .call(topic, ShardCall::take_back(id, subscription, letters))
-            .await
-        {
+        match caller.take_back(topic, subscription, letters).await {
             Ok(count) => {
                 returned.extend(rest[..count].iter().map(|it| it.0));
                 (rest, most) = (&rest[count..], LETTERS_MAX);
             }
             Err(error) => {
-                outcome.fail(rest[0].0, &describe(error));
-                (rest, most) = (&rest[1..], 1);
+                // Any other refusal may concern only the first letter.
+                let count = if C::is_not_found(&error) {
+                    rest.len()
+                } else {
+                    1
+                };
+                let why = describe(error);
+                rest[..count].iter().for_each(|it| outcome.fail(it.0, &why));
+                (rest, most) = (&rest[count..], 1);
             }
         }
     }
@@ -243,7 +254,7 @@ fn letter_of(run: &Run, slot: u32) -> Result<(Source, Letter), &'static str> {
     let own = Properties::of(run.block.properties(slot));
     let Some((topic, subscription)) = own.get("REAL_TOPIC").zip(own.get("REAL_SUBSCRIPTION"))
     else {
-        return Err("the engine has recorded no source for it");
+        return Err(NO_SOURCE);
     };
     if own.get(CHUNK_PROPERTY).is_some() {
         return Err("it is a chunk; resend its message with a Pulsar client");

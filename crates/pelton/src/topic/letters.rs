@@ -22,7 +22,8 @@ impl Topic {
     /// [`dead_letter`](crate::consumers::PeekedMessage::dead_letter).
     ///
     /// On a dead-letter topic, this call and the next two cover the letters that wait in `subscription`,
-    /// whatever their source.
+    /// whatever their source. That is the way to reach letters in a topic or a subscription that the
+    /// [policy](crate::Policy::dead_letter) no longer names.
     ///
     /// # Errors
     /// Fails if `count` is 0, the subscription does not exist or a read fails.
@@ -121,7 +122,8 @@ impl Topic {
     /// entries. Blocks until that is durable.
     ///
     /// # Errors
-    /// Fails if the subscription does not exist. If a position has no letter, it fails after discarding the others.
+    /// Fails if the subscription does not exist. If a position has no letter, or an entry of a dead-letter
+    /// topic is none, it fails after discarding the others.
     pub fn discard_dead_letters(
         &self,
         subscription: &str,

@@ -89,6 +89,24 @@ fn a_subscription_that_does_not_exist_is_an_error() {
 }
 
 #[test]
+fn a_discard_leaves_the_live_messages_of_a_dead_letter_topic() {
+    let mut fixture = Fixture::new(Memory);
+    let (source, dead) = (fixture.topic.clone(), open(&mut fixture, "t-s-DLQ"));
+    give_up(&mut fixture, (&source, "s"), "a");
+    fixture.run_briefly();
+    let sender = fixture.driver.run_until(dead.sender().begin()).unwrap();
+    let sent = sender.send("live").unwrap();
+    fixture.driver.run_until(sent).unwrap();
+    let discarded = dead.begin_discard_dead_letters("dlq", Letters::All);
+    let text = fixture.driver.run_until(discarded).unwrap_err().to_string();
+    assert!(
+        text.contains("1 of 2") && text.contains("no source"),
+        "{text}"
+    );
+    assert_eq!(list(&mut fixture, (&dead, "dlq")).0, "l");
+}
+
+#[test]
 fn a_return_of_all_takes_every_letter_that_the_backlog_counts() {
     let mut fixture = Fixture::new(Synced);
     let (topic, dead) = (fixture.topic.clone(), open(&mut fixture, "t-s-DLQ"));

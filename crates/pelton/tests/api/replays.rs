@@ -94,3 +94,29 @@ fn a_seek_counts_the_unacked_messages_that_it_skips_as_missed() {
         }
     }
 }
+
+#[test]
+fn later_moves_keep_the_count_until_a_delivery_reports_it() {
+    let (mut fixture, positions) = with_acks(Synced, "");
+    fixture.seek(At(positions[1]));
+    fixture.seek(At(positions[3]));
+    let rewind = fixture.topic.begin_rewind("s", Latest);
+    fixture.driver.run_until(rewind).unwrap();
+    let mut consumer = fixture.join(Shared, |it| it);
+    assert_eq!(fixture.take(&mut consumer)[0].missed(), 3);
+}
+
+#[test]
+fn a_rewind_keeps_a_run_of_acks_that_spans_ledgers() {
+    let (fixture, _) = with_acks(Synced, "bcdef");
+    let mut fixture = fixture.after_shutdown();
+    let mut consumer = fixture.join(Shared, |it| it);
+    let last = fixture.send("ghi")[2];
+    (fixture.take(&mut consumer).drain(1..)).for_each(pelton::Delivery::ack);
+    drop(consumer);
+    let rewind = fixture.topic.begin_rewind("s", At(last));
+    fixture.driver.run_until(rewind).unwrap();
+    let mut fixture = fixture.after_power_cut();
+    let mut consumer = fixture.join(Shared, |it| it);
+    assert_eq!(fixture.read(&mut consumer), "ai");
+}

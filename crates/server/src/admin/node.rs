@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hyper::http::request::Parts;
 use pelton_shard::cluster::OWNER_TIMEOUT;
-use pelton_shard::{Clock, ReplyTo, broker};
+use pelton_shard::{Clock, ReplyTo, broker, take_back_here};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio::{task, time};
@@ -25,7 +25,7 @@ use super::response::{HttpError, Result};
 use super::route::Route;
 use super::target::Topic;
 use super::visit;
-use crate::call::{Answer, Call, Listing};
+use crate::call::{Answer, Call, LetterContent, Listing};
 use crate::catalog::Origin;
 use crate::error::Refusal;
 use crate::member::Member;
@@ -190,7 +190,9 @@ impl Node {
                 restricted_to,
                 ..
             } => (query.as_str(), restricted_to.clone()),
-            Call::Letters { restricted_to, .. } => ("", restricted_to.clone()),
+            Call::Letters { restricted_to, .. } | Call::TakeBack { restricted_to, .. } => {
+                ("", restricted_to.clone())
+            }
             _ => ("", None),
         };
         let cx = self
@@ -290,6 +292,17 @@ impl Node {
             Call::Letters { store, task, .. } => {
                 let result = letters::run_here(&cx, &store, task).await;
                 json!(result.map_err(HttpError::into_parts))
+            }
+            Call::TakeBack {
+                topic,
+                subscription,
+                letters,
+                ..
+            } => {
+                let letters = Option::from_iter(letters.into_iter().map(LetterContent::decode));
+                let taken =
+                    take_back_here(&cx, &topic, &subscription, letters.ok_or_else(invalid)?);
+                json!(taken.await.map_err(HttpError::into_parts))
             }
             Call::Namespace { name, change, .. } => {
                 json!(

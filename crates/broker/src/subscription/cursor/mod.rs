@@ -478,12 +478,28 @@ impl Cursor {
         }
         journal.ranges.clear();
         for &(first, count) in &journal.acks {
-            for position in (first.max(floor)..first + count).filter_map(|o| log.position(slot, o))
-            {
-                match journal.ranges.last_mut() {
-                    Some((start, entries)) if position.is_behind(*start, *entries) => *entries += 1,
-                    _ => journal.ranges.push((position, 1)),
+            let (mut at, end) = (first.max(floor), first + count);
+            while at < end {
+                let Some(position) = log.position(slot, at) else {
+                    at += 1;
+                    continue;
+                };
+                // A rewind writes runs of any length, so they are not walked. A range has one ledger.
+                let is_range = |count: u64| {
+                    let last = log.position(slot, at + count - 1);
+                    last.is_some_and(|it| it.is_behind(position, count - 1))
+                };
+                let mut count = end - at;
+                while count > 1 && !is_range(count) {
+                    count /= 2;
                 }
+                match journal.ranges.last_mut() {
+                    Some((start, entries)) if position.is_behind(*start, *entries) => {
+                        *entries += count
+                    }
+                    _ => journal.ranges.push((position, count)),
+                }
+                at += count;
             }
         }
         if !journal.ranges.is_empty() {

@@ -216,8 +216,7 @@ impl ShardCall<()> {
     }
 
     /// Sends [`SubscriptionOp::TakeBack`].
-    #[must_use]
-    pub fn take_back(topic: TopicId, name: &str, letters: Vec<Letter>) -> ShardCall<usize> {
+    pub(crate) fn take_back(topic: TopicId, name: &str, letters: Vec<Letter>) -> ShardCall<usize> {
         let op = SubscriptionOp::TakeBack(letters);
         call!(Request::Subscription(topic, name.to_owned(), op), Reply::Letters(it) => it)
     }

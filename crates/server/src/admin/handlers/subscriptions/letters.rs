@@ -3,8 +3,9 @@
 use pelton_control::letters::{Fate, Letters, Settlement, Store, stores};
 use pelton_control::report::letters::Task;
 use pelton_control::report::peek::Backlog;
+use pelton_shard::broker::Letter;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::{Caller, ShardCall};
+use pelton_shard::{Caller, ShardCall, take_back_here};
 use serde::Deserialize;
 
 use crate::admin::call::call;
@@ -109,15 +110,28 @@ impl Caller for Context {
                 ));
             }
         }
-        match call(self.owner(topic), request).await {
-            Err(error) if error.is_not_found() && self.shared().member.is_some() => {
-                let reason = error.into_reason();
-                Err(HttpError::not_found(format!(
-                    "{reason} in the logical shard of the dead-letter topic"
-                )))
-            }
-            result => result,
+        call(self.owner(topic), request).await
+    }
+
+    async fn take_back(&self, topic: &str, name: &str, letters: Vec<Letter>) -> Result<usize> {
+        if let Some((member, path)) = self
+            .shared()
+            .member
+            .as_ref()
+            .zip(TopicPath::parse(topic).ok())
+            && let shard = member.find_shard(&path).await?
+            && member.own_shard() != Some(shard)
+        {
+            let call = Call::TakeBack {
+                topic: topic.to_owned(),
+                subscription: name.to_owned(),
+                letters: letters.into_iter().map(Into::into).collect(),
+                restricted_to: self.restricted_to(),
+            };
+            let answer: std::result::Result<_, _> = member.call(shard, &call).await?;
+            return answer.map_err(HttpError::from_parts);
         }
+        take_back_here(self, topic, name, letters).await
     }
 
     fn describe(error: HttpError) -> String {

@@ -14,6 +14,7 @@ INVALID = 4
 OPTIONAL = re.compile(
     r".* (error|options|attributes|context|outcome|retried)"
     r"|pelton_topic_retry_now (key|position)|pelton_topic_peek (key|from)|pelton_topic_set_key_rate rate"
+    r"|pelton_topic_.*_dead_letters (key|position|from)|pelton_topic_(return|discard)_dead_letters count"
     r"|pelton_(send.*|claim_commit) receipt|.*(receipt|store).* position|pelton_message_drop message"
 )
 

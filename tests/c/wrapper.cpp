@@ -159,8 +159,8 @@ void a_keyed_pool_keeps_the_order_across_a_retry(const pelton::Topic &topic) {
 }
 
 void a_key_is_steered(const pelton::Topic &topic) {
-    auto pool = topic.pool("w", {.kind = pelton::Kind::KeyShared,
-                                 .more = {{"redelivery_backoff", "1h,1h"}}});
+    auto pool = topic.pool(
+        "w", {.kind = pelton::Kind::KeyShared, .more = {{"redelivery_backoff", "1h,1h"}}});
     topic.set_key_paused("w", "a", pelton::forever);
     topic.set_key_rate("w", "a", "1/1h");
     topic.set_key_concurrency("w", "a", 2);
@@ -175,6 +175,23 @@ void a_key_is_steered(const pelton::Topic &topic) {
     topic.set_paused("w", 1ms);
     assert(topic.retry_now_at("w", position) == 1);
     pool.recv().ack();
+}
+
+void dead_letters_are_steered(const pelton::Topic &topic) {
+    auto pool = topic.pool("w");
+    for (const char *key : {"a", "b", "c"}) {
+        topic.sender().store(std::string("job ") + key, {.key = key});
+        pool.recv().reject();
+    }
+    assert(has(topic.peek_dead_letters("w", 9, "b"), "job b"));
+    assert(!has(topic.peek_dead_letters("w", 1), "job b"));
+    assert(has(topic.peek_dead_letters("w", 9, {}, "0:0:0@1"), R"("messages":[])"));
+    assert(throws(PELTON_INVALID, "either",
+                  [&] { return topic.discard_dead_letters("w", "a", pelton::Position{}); }));
+    assert(topic.return_dead_letters("w", "b") == 1 && topic.discard_dead_letters("w") == 2);
+    // The time is ahead of the returned job, which a seek would drop.
+    topic.rewind("w", "since:9000000000000");
+    assert(has(topic.peek("w", 9), "job b"));
 }
 
 void a_control_socket_lasts_as_long_as_its_engine() {
@@ -240,6 +257,7 @@ int main() try {
     a_late_subscriber_gets_the_latest_value(engine);
     a_keyed_pool_keeps_the_order_across_a_retry(engine.topic("keyed"));
     a_key_is_steered(engine.topic("steered"));
+    dead_letters_are_steered(engine.topic("rejected"));
     a_stop_ends_a_consumer_and_a_pool(engine.topic("stopped"));
     a_sender_reaches_every_partition(engine);
     a_prepared_engine_takes_a_reserve();

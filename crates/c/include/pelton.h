@@ -406,6 +406,41 @@ const char *pelton_error_text(const pelton_error *error);
 // Frees an error.
 void pelton_error_free(pelton_error *error);
 
+// Like `pelton_topic_peek`, for the dead letters that a subscription has given up.
+//
+// `key` must be null, or point to `key_size` bytes.
+pelton_status pelton_topic_peek_dead_letters(const pelton_topic *topic,
+                                             const char *subscription,
+                                             const void *key,
+                                             size_t key_size,
+                                             const char *from,
+                                             uint32_t count,
+                                             char **json,
+                                             pelton_error **error);
+
+// Gives a subscription its dead letters back as new messages: those with `key`, or the one that is listed at
+// `position`, or all if both are null. `count`, which may be null, gets their number.
+//
+// `key` must be null, or point to `key_size` bytes.
+pelton_status pelton_topic_return_dead_letters(const pelton_topic *topic,
+                                               const char *subscription,
+                                               const void *key,
+                                               size_t key_size,
+                                               const pelton_position *position,
+                                               uint64_t *count,
+                                               pelton_error **error);
+
+// Like `pelton_topic_return_dead_letters`, but deletes them.
+//
+// `key` must be null, or point to `key_size` bytes.
+pelton_status pelton_topic_discard_dead_letters(const pelton_topic *topic,
+                                                const char *subscription,
+                                                const void *key,
+                                                size_t key_size,
+                                                const pelton_position *position,
+                                                uint64_t *count,
+                                                pelton_error **error);
+
 // Passes the events of all engines, up to the `PELTON_LOG_` constant `max_level`, to `callback`. Null
 // turns logging off. Once this returns, the previous callback has ended and is not called again.
 //
@@ -895,6 +930,13 @@ pelton_status pelton_topic_create_subscription(const pelton_topic *topic,
                                                const char *subscription,
                                                const char *initial,
                                                pelton_error **error);
+
+// Delivers a subscription's messages from `to` on again, which is "earliest", "since:UNIX_MS" or
+// "LEDGER:ENTRY". Unlike a seek, it skips no unacknowledged message.
+pelton_status pelton_topic_rewind(const pelton_topic *topic,
+                                  const char *subscription,
+                                  const char *to,
+                                  pelton_error **error);
 
 // Deletes a subscription and its backlog. Returns `PELTON_BUSY` while it has consumers.
 pelton_status pelton_topic_unsubscribe(const pelton_topic *topic,

@@ -909,6 +909,31 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
                             from ? detail::c_str(*from) : nullptr, count);
     }
 
+    std::string peek_dead_letters(const std::string &subscription, std::uint32_t count,
+                                  const std::optional<std::string> &key = {},
+                                  const std::optional<std::string> &from = {}) const {
+        return detail::text(pelton_topic_peek_dead_letters, get(), detail::c_str(subscription),
+                            key ? key->data() : nullptr, key ? key->size() : 0,
+                            from ? detail::c_str(*from) : nullptr, count);
+    }
+
+    // These cover the dead letters with a key, the one at a position, or all. They return their
+    // number.
+    std::uint64_t return_dead_letters(const std::string &subscription,
+                                      const std::optional<std::string> &key = {},
+                                      std::optional<Position> position = {}) const {
+        return settle(pelton_topic_return_dead_letters, subscription, key, position);
+    }
+    std::uint64_t discard_dead_letters(const std::string &subscription,
+                                       const std::optional<std::string> &key = {},
+                                       std::optional<Position> position = {}) const {
+        return settle(pelton_topic_discard_dead_letters, subscription, key, position);
+    }
+
+    void rewind(const std::string &subscription, const std::string &to) const {
+        detail::run(pelton_topic_rewind, get(), detail::c_str(subscription), detail::c_str(to));
+    }
+
     std::string policy() const { return detail::text(pelton_topic_policy, get()); }
     void update_policy(const std::string &json) const {
         detail::run(pelton_topic_update_policy, get(), detail::c_str(json));
@@ -921,6 +946,16 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
     }
     void reserve(std::uint64_t bytes) const { detail::run(pelton_topic_reserve, get(), bytes); }
     void terminate() const { detail::run(pelton_topic_terminate, get()); }
+
+  private:
+    std::uint64_t settle(decltype(pelton_topic_return_dead_letters) *function,
+                         const std::string &subscription, const std::optional<std::string> &key,
+                         std::optional<Position> position) const {
+        std::uint64_t count = 0;
+        detail::run(function, get(), detail::c_str(subscription), key ? key->data() : nullptr,
+                    key ? key->size() : 0, position ? &*position : nullptr, &count);
+        return count;
+    }
 };
 
 // All partitions of a topic. To receive, open each as the Topic "NAME-partition-N".

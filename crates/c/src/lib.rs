@@ -34,6 +34,7 @@ mod classify;
 mod consumer;
 mod engine;
 mod error;
+mod letters;
 mod log;
 mod message;
 mod message_info;

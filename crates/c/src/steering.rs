@@ -4,7 +4,8 @@ use std::ffi::c_void;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use pelton::consumers::{Jobs, PageStart, Pause};
+use pelton::Topic;
+use pelton::consumers::{Jobs, Page, PageStart, Pause};
 use serde_json::json;
 
 use crate::arguments::{FOREVER, Text, bytes, optional_bytes, required};
@@ -168,32 +169,47 @@ pub unsafe extern "C" fn pelton_topic_peek(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let (topic, name) = (
-            &required(topic, "topic")?.0,
-            subscription.utf8("subscription")?,
-        );
-        let out = required(json, "json")?;
         // SAFETY: the caller vouches for the bytes.
-        let jobs = unsafe { optional_bytes(key, key_size, "key") }?.map_or(Jobs::All, Jobs::Key);
-        let from = (from.optional_utf8("from")?).map(|it| options::parse("from", it, parse_start));
-        let page = topic.peek(name, jobs, from.transpose()?, count as usize)?;
-        let next = (page.next).and_then(|it| Some(format!("{}:{}", it.position?, it.index)));
-        give(
-            Some(out),
-            "json",
-            json!({"messages": page.messages, "next": next}),
-        )
+        let key = unsafe { optional_bytes(key, key_size, "key") }?;
+        list(Topic::peek, (topic, subscription), key, (from, count), json)
     })
+}
+
+/// Returns a page of `Topic::peek` or `Topic::peek_dead_letters` as JSON.
+pub(crate) fn list(
+    peek: impl FnOnce(&Topic, &str, Jobs<'_>, Option<PageStart>, usize) -> pelton::Result<Page>,
+    (topic, subscription): (Option<&pelton_topic>, Text),
+    key: Option<&[u8]>,
+    (from, count): (Text, u32),
+    json: StringOut,
+) -> Result<(), Failure> {
+    let topic = &required(topic, "topic")?.0;
+    let (name, out) = (subscription.utf8("subscription")?, required(json, "json")?);
+    let from = (from.optional_utf8("from")?).map(|it| options::parse("from", it, parse_start));
+    let jobs = key.map_or(Jobs::All, Jobs::Key);
+    let page = peek(topic, name, jobs, from.transpose()?, count as usize)?;
+    let page = json!({"messages": page.messages, "next": page.next.map(format_start)});
+    give(Some(out), "json", page)
+}
+
+/// Dead letters can be in several topics. All but the first of those have their number after an `@`.
+fn format_start(start: PageStart) -> String {
+    let (position, index) = (start.position.unwrap_or_default(), start.index);
+    match start.partition {
+        0 => format!("{position}:{index}"),
+        number => format!("{position}:{index}@{number}"),
+    }
 }
 
 fn parse_start(text: &str) -> Parsed<PageStart> {
     let parse = || {
-        let (position, index) = text.rsplit_once(':')?;
+        let (place, number) = text.split_once('@').unwrap_or((text, "0"));
+        let (position, index) = place.rsplit_once(':')?;
         Some(PageStart {
-            partition: 0,
+            partition: number.parse().ok()?,
             position: Some(position.parse().ok()?),
             index: index.parse().ok()?,
         })
     };
-    parse().ok_or_else(|| "the `next` of a page, which is LEDGER:ENTRY:INDEX".to_owned())
+    parse().ok_or_else(|| "the `next` of a page".to_owned())
 }

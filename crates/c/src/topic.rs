@@ -72,6 +72,22 @@ pub extern "C" fn pelton_topic_create_subscription(
     })
 }
 
+/// Delivers a subscription's messages from `to` on again, which is "earliest", "since:UNIX_MS" or
+/// "LEDGER:ENTRY". Unlike a seek, it skips no unacknowledged message.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_topic_rewind(
+    topic: Option<&pelton_topic>,
+    subscription: Text,
+    to: Text,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let topic = &required(topic, "topic")?.0;
+        let to = options::parse("to", to.utf8("to")?, parse_initial)?;
+        Ok(topic.rewind(subscription.utf8("subscription")?, to)?)
+    })
+}
+
 /// Deletes a subscription and its backlog. Returns `PELTON_BUSY` while it has consumers.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_topic_unsubscribe(

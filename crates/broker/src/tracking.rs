@@ -22,11 +22,13 @@ pub(crate) struct Charge {
     pub(crate) active: u64,
     /// The delivery times that are in memory, and the queues of keyed pools.
     pub(crate) listed: u64,
+    /// The overrides of keys.
+    pub(crate) overrides: u64,
 }
 
 impl Charge {
     fn total(self) -> u64 {
-        self.active + self.listed
+        self.active + self.listed + self.overrides
     }
 }
 
@@ -110,6 +112,12 @@ impl Tracking {
         u32::try_from(self.limit / 4 / WAITING_JOB_BYTES).unwrap_or(u32::MAX)
     }
 
+    /// Returns the bytes in the overrides of keys, and the most that they may take. That does not depend on the
+    /// room, so that a key can be paused while its jobs fill the memory.
+    pub(crate) fn overrides(&self) -> (u64, u64) {
+        (self.used.overrides, self.limit / 2)
+    }
+
     /// Returns how much of the memory of such queues counts towards the limit.
     pub(crate) fn charge_of_queues(&self, bytes: u64) -> u64 {
         bytes.saturating_sub(self.free_queue_bytes())
@@ -129,6 +137,7 @@ impl Tracking {
     pub(crate) fn replace(&mut self, old: Charge, new: Charge) -> OrderedSet<TopicSlot> {
         self.used.active = self.used.active + new.active - old.active;
         self.used.listed = self.used.listed + new.listed - old.listed;
+        self.used.overrides = self.used.overrides + new.overrides - old.overrides;
         match new.total() < old.total() {
             true => std::mem::take(&mut self.waiting),
             false => OrderedSet::new(),

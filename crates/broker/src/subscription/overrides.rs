@@ -19,10 +19,6 @@ use crate::tracking::Charge;
 /// The most pauses that one turn ends, and the most spent overrides that one change removes.
 const STEP_KEYS_MAX: usize = 32;
 
-/// The overrides of a shard may take this many times what one subscription gets free of charge. That is half of
-/// the memory for tracking.
-const FREE_SHARES_MAX: u64 = 64;
-
 /// The new override of each of some hashes.
 pub(super) type Plan = Vec<(u32, Option<KeyOverride>)>;
 
@@ -78,8 +74,8 @@ impl Overrides {
     /// Replaces what the shard is charged.
     pub(super) fn charge(&mut self, bytes: u64, cx: &mut Ctx) {
         let [old, new] =
-            [std::mem::replace(&mut self.charged, bytes), bytes].map(|active| Charge {
-                active,
+            [std::mem::replace(&mut self.charged, bytes), bytes].map(|overrides| Charge {
+                overrides,
                 ..Charge::default()
             });
         cx.replace_charge(old, new);
@@ -91,7 +87,6 @@ impl Overrides {
         (key, change): (&[u8], KeyChange),
         sub: &SubInfo,
         is_obeyed: bool,
-        shard_bytes: impl FnOnce() -> u64,
         cx: &Ctx,
     ) -> Result<Plan, RequestError> {
         if let Some(why) = change.fault(key) {
@@ -107,7 +102,7 @@ impl Overrides {
                 "has consumers that are not keyed pools, and only those obey the limits and pauses of keys",
             ));
         }
-        let limit = cx.tracking.free_bytes() * FREE_SHARES_MAX;
+        let (used, limit) = cx.tracking.overrides();
         let new = match self.table.get(hash).filter(|it| !it.is_empty()) {
             Some(old) if *old.key == *key => old.clone().with(change, now_ms),
             Some(_) if alone.is_empty() => return Ok(Plan::new()),
@@ -115,10 +110,7 @@ impl Overrides {
                 let other = shown_key(&other.key);
                 return Err(RequestError::KeyCollision { other });
             }
-            None if !alone.is_empty()
-                && self.spent.is_empty()
-                && shard_bytes() + alone.bytes() > limit =>
-            {
+            None if !alone.is_empty() && self.spent.is_empty() && used + alone.bytes() > limit => {
                 return Err(RequestError::OverridesFull { limit });
             }
             None => alone,

@@ -94,8 +94,7 @@ impl Subscriptions {
     ) -> Result<Plan, RequestError> {
         let sub = &self[id];
         let is_obeyed = sub.ports().is_empty() || sub.selector.keyed_pool().is_some();
-        let shard_bytes = || self.iter().map(|it| it.overrides.bytes()).sum();
-        (sub.overrides).plan(change, &sub.info, is_obeyed, shard_bytes, cx)
+        (sub.overrides).plan(change, &sub.info, is_obeyed, cx)
     }
 
     pub(crate) fn get_mut(&mut self, id: SubId) -> Option<&mut Subscription> {

@@ -94,6 +94,7 @@ impl Subscription {
             listed: self.delayed.listed_entries() * LISTED_BYTES
                 + cx.tracking
                     .charge_of_queues(queues + self.cursor.window().spread_bytes()),
+            overrides: 0,
         };
         self.tracked.set(charge, cx);
         // The backlog of a memory topic limits what a lessee can hold, so it is not blocked.

@@ -141,7 +141,7 @@ impl Ctx {
     /// Returns whether tracking or ids hold memory, so that their rooms have to follow the backlog and deliveries.
     #[inline]
     pub(crate) fn has_state(&self) -> bool {
-        self.tracking.memory().0 > 0 || self.ids.bytes() > 0
+        self.tracking.claim() > 0 || self.ids.bytes() > 0
     }
 
     /// Claims the memory of tracking and ids from the log, and gives each of them what the other uses leave.

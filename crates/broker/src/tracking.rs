@@ -4,6 +4,7 @@
 //! Once half of the room is used, the subscriptions that hold the most wait. The other half is
 //! reserved for those that hold less, and one that uses less than 1/128 of the limit never waits.
 //! The queues of keyed pools share a quarter of the room with the times of delayed entries.
+//! The overrides of keys may take up to half of what would be the room.
 
 use pelton_ordered::OrderedSet;
 use pelton_storage::{SharedMemoryLimit, TopicSlot};
@@ -27,8 +28,9 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
+    /// Leaves out the overrides, which no ack frees. They make the room smaller instead.
     fn total(self) -> u64 {
-        self.active + self.listed + self.overrides
+        self.active + self.listed
     }
 }
 
@@ -37,6 +39,8 @@ impl Charge {
 pub(crate) struct Tracking {
     limit: u64,
     room: u64,
+    /// What other uses leave for the room and the overrides together.
+    offered: u64,
     used: Charge,
     /// Topics with a subscription that waits for room.
     waiting: OrderedSet<TopicSlot>,
@@ -47,6 +51,7 @@ impl Tracking {
         Self {
             limit,
             room: limit,
+            offered: limit,
             used: Charge::default(),
             waiting: OrderedSet::new(),
         }
@@ -60,6 +65,10 @@ impl Tracking {
     /// Returns the bytes that other uses must leave. They include the reserve, so that no subscription has to
     /// wait for what it holds already.
     pub(crate) fn claim(&self) -> u64 {
+        self.claim_of_entries() + self.used.overrides
+    }
+
+    fn claim_of_entries(&self) -> u64 {
         let used = self.used.total();
         (2 * used).min(self.limit).max(used)
     }
@@ -68,7 +77,10 @@ impl Tracking {
     /// topics that may have room now.
     #[must_use = "their subscriptions wait until they are scheduled"]
     pub(crate) fn set_room(&mut self, bytes: u64) -> OrderedSet<TopicSlot> {
-        let room = bytes.max(self.room.min(self.claim())).min(self.limit);
+        self.offered = bytes.min(self.limit);
+        // A restart or a move can bring more overrides than their half.
+        let left = self.offered - self.used.overrides.min(self.offered / 2);
+        let room = left.max(self.room.min(self.claim_of_entries()));
         match room > std::mem::replace(&mut self.room, room) {
             true => std::mem::take(&mut self.waiting),
             false => OrderedSet::new(),
@@ -112,10 +124,9 @@ impl Tracking {
         u32::try_from(self.limit / 4 / WAITING_JOB_BYTES).unwrap_or(u32::MAX)
     }
 
-    /// Returns the bytes in the overrides of keys, and the most that they may take. That does not depend on the
-    /// room, so that a key can be paused while its jobs fill the memory.
+    /// Returns the bytes in the overrides of keys, and the most that they may take.
     pub(crate) fn overrides(&self) -> (u64, u64) {
-        (self.used.overrides, self.limit / 2)
+        (self.used.overrides, self.offered / 2)
     }
 
     /// Returns how much of the memory of such queues counts towards the limit.
@@ -156,5 +167,28 @@ impl Tracking {
             self.wait_for_room(slot);
         }
         has_room
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overrides_follow_the_room_and_never_hold_a_small_subscription() {
+        let (mut tracking, overrides) = (Tracking::new(64 << 20), 21 << 20);
+        let charge = Charge {
+            active: 1 << 20,
+            listed: 0,
+            overrides,
+        };
+        drop(tracking.replace(Charge::default(), charge));
+        assert_eq!(tracking.claim(), overrides + (2 << 20));
+        for (offered, room) in [(64, 43), (8, 4)] {
+            drop(tracking.set_room(offered << 20));
+            assert_eq!(tracking.memory(), (1 << 20, room << 20));
+            assert_eq!(tracking.overrides(), (overrides, offered << 19));
+            assert!(tracking.admit(charge, TopicSlot(0)));
+        }
     }
 }

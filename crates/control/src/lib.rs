@@ -13,7 +13,7 @@
 //! | [`protocol`] | the bytes on the socket |
 //! | [`report`] | the reports, which the admin API shares |
 //! | [`letters`] | listing, returning and discarding dead letters |
-//! | [`retry`] | ends the backoff of some of those messages |
+//! | [`retry`] | ending the backoff of jobs |
 //! | [`backlog`] | the unacked messages of a subscription, in pages |
 #![forbid(unsafe_code)]
 

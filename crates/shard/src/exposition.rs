@@ -238,21 +238,26 @@ pub const JOB_FAMILIES: [(&str, Kind, &str, JobValue); 11] = [
         "pelton_subscription_key_override_throttle_events_total",
         Kind::Counter,
         "Those waits of keys that have a rate of their own.",
-        |sub| Some(sub.keyed_pool?.override_throttle_events as f64),
+        |sub| Some(with_overrides(sub)?.override_throttle_events as f64),
     ),
     (
         "pelton_subscription_key_override_throttled_seconds_total",
         Kind::Counter,
         "Time for which keys have waited for tokens of their own rates.",
-        |sub| Some(sub.keyed_pool?.override_throttled_us as f64 / 1e6),
+        |sub| Some(with_overrides(sub)?.override_throttled_us as f64 / 1e6),
     ),
     (
         "pelton_subscription_paused_keys",
         Kind::Gauge,
         "Keys that are paused and have a waiting job.",
-        |sub| Some(sub.keyed_pool?.paused_keys as f64),
+        |sub| Some(with_overrides(sub)?.paused_keys as f64),
     ),
 ];
+
+/// A pool that uses no overrides has no series for them.
+fn with_overrides(sub: &SubscriptionStats) -> Option<pelton_broker::KeyedPoolStats> {
+    sub.keyed_pool.filter(|it| it.has_had_overrides)
+}
 
 /// Writes a series of the current family for each subscription of the topic that has `labels`.
 pub fn jobs(page: &mut Page, labels: &[(&str, &str)], subs: &[SubscriptionStats], get: JobValue) {

@@ -84,4 +84,6 @@ pub struct KeyedPoolStats {
     pub override_throttled_us: u64,
     /// The keys that are paused and have a waiting job.
     pub paused_keys: u64,
+    /// Whether any key has had an override since that pool opened.
+    pub has_had_overrides: bool,
 }

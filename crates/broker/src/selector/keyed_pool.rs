@@ -57,6 +57,7 @@ impl KeyedPool {
             throttled_us: of_pool.1 + of_keys.1,
             override_throttle_events: of_keys.0,
             override_throttled_us: of_keys.1,
+            has_had_overrides: self.queues.has_had_overrides(),
             paused_keys: self.queues.waiting_paused_keys(),
         }
     }

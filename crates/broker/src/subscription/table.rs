@@ -82,9 +82,6 @@ impl Subscriptions {
         }
     }
 
-    /// Returns `None` if the subscription is gone. Indexing is only for ids that go away with it: those
-    /// in its topic and its consumers.
-    #[inline(always)]
     /// Checks a change to the override of a key, against the subscription's consumers and the shard's memory.
     pub(crate) fn plan_override(
         &self,
@@ -97,6 +94,9 @@ impl Subscriptions {
         (sub.overrides).plan(change, &sub.info, is_obeyed, cx)
     }
 
+    /// Returns `None` if the subscription is gone. Indexing is only for ids that go away with it: those
+    /// in its topic and its consumers.
+    #[inline(always)]
     pub(crate) fn get_mut(&mut self, id: SubId) -> Option<&mut Subscription> {
         (self.at(id.index)).filter(|it| it.info.id.generation == id.generation)
     }

@@ -12,10 +12,13 @@ use crate::link::then_report;
 use crate::pending::Pending;
 use crate::port::RequestError;
 use crate::port::partition::{self, CountError, Inherited};
-use crate::port::{Request, ShardCall};
+use crate::port::{Request, ShardCall, SubscriptionOp};
 
 /// Lookups of partitions that share a round trip, and that another request may wait behind.
 const LOOKUPS_IN_FLIGHT: usize = 64;
+
+/// A program that steers keys without a break must not keep new partitions from opening.
+const CATCH_UP_ROUNDS_MAX: usize = 64;
 
 /// Configures and opens a [`Topic`]. Created by [`Engine::topic`](crate::Engine::topic).
 #[derive(Debug)]
@@ -130,21 +133,11 @@ impl TopicBuilder {
             partitions.push(self.create_partition(name, &inherited).await?);
         }
         if let Some(first_new) = before.iter().position(Option::is_none) {
-            // Any partition may have got a subscription or a policy in the meantime.
-            let after = self.find_partitions(count).await?;
-            let old = after[..first_new].iter().flatten().map(|it| &**it);
-            let inherited =
-                Inherited::from_iter(after.iter().flatten().cloned()).with_settings_of(old);
-            for index in first_new..after.len() {
-                let was_partition = before[index].as_ref().is_some_and(|it| it.is_partition);
-                if let Some(found) = after[index].as_ref().filter(|_| !was_partition) {
-                    for request in inherited.missing_from(found) {
-                        let topic = partitions[index].context();
-                        let name = topic.name.clone();
-                        topic
-                            .command(request, |it| Action::OpenTopic(name).failed(it))
-                            .await?;
-                    }
+            let was_partition = |at: usize| before[at].as_ref().is_some_and(|it| it.is_partition);
+            let added = Vec::from_iter((first_new..before.len()).filter(|&it| !was_partition(it)));
+            for _ in 0..CATCH_UP_ROUNDS_MAX {
+                if !self.catch_up(&partitions, first_new, &added).await? {
+                    break;
                 }
             }
         }
@@ -275,6 +268,36 @@ impl TopicBuilder {
         let topic = self.create(&name, durability, request).await?;
         (self.engine.router).announce(topic.name(), topic.context().id, topic.durability());
         Ok(topic)
+    }
+
+    /// Gives the `added` partitions what the others have got meanwhile. Returns whether it has changed a pause or
+    /// an override. That may have undone a newer change, so the partitions must then be compared again.
+    async fn catch_up(
+        &self,
+        partitions: &[Topic],
+        first_new: usize,
+        added: &[usize],
+    ) -> Result<bool, Error> {
+        let all = self.find_partitions(partitions.len() as u32).await?;
+        let old = all[..first_new].iter().flatten().map(|it| &**it);
+        let inherited = Inherited::from_iter(all.iter().flatten().cloned()).with_settings_of(old);
+        let mut has_steered = false;
+        for &index in added {
+            let requests = all[index].as_ref().map(|it| inherited.missing_from(it));
+            for request in requests.unwrap_or_default() {
+                has_steered |= matches!(
+                    request,
+                    Request::Subscription(
+                        ..,
+                        SubscriptionOp::SetKey(..) | SubscriptionOp::SetPaused(_)
+                    )
+                );
+                let topic = partitions[index].context();
+                let name = topic.name.clone();
+                (topic.command(request, |it| Action::OpenTopic(name).failed(it))).await?;
+            }
+        }
+        Ok(has_steered)
     }
 
     async fn find_partitions(&self, count: u32) -> Result<Vec<Option<Box<FoundTopic>>>, Error> {

@@ -43,8 +43,9 @@ impl Topic {
     /// Pauses or resumes one key of a [keyed pool](crate::SubscribeBuilder::key_concurrency), with a `pause` as in
     /// [`Topic::set_paused`]. Blocks until the change is durable.
     ///
-    /// The key's running jobs go on. Its other jobs wait, use no attempt and hold up no other key. A job may pause
-    /// its own key.
+    /// The key's running jobs go on. Its other jobs wait and use no attempt. They hold up no other key until they fill
+    /// the memory for the keys' queues, as a flood would: by default at 1.6 million jobs, and at 200,000 while the
+    /// shard is short of memory. A job may pause its own key.
     ///
     /// # Overrides
     /// A pause, a [rate](Topic::set_key_rate) and a [concurrency](Topic::set_key_concurrency) for one key are
@@ -56,8 +57,9 @@ impl Topic {
     /// Fails if the subscription does not exist or the change cannot be stored. Setting an override also fails with
     /// [`Unsupported`](crate::error::ErrorKind::Unsupported) if the consumers are not keyed pools,
     /// [`Conflict`](crate::error::ErrorKind::Conflict) if another key with the same hash has one, and
-    /// [`Full`](crate::error::ErrorKind::Full) once overrides have filled their memory, which holds about 150,000
-    /// on a shard by default.
+    /// [`Full`](crate::error::ErrorKind::Full) once overrides have filled their memory. By default that holds about
+    /// 150,000 on a shard, and fewer while the shard is short of memory. Each partition counts. If a later
+    /// partition refuses the override, the earlier ones keep it.
     ///
     /// # Examples
     /// ```

@@ -176,7 +176,7 @@ impl fmt::Display for RepairReport {
             )?;
             writeln!(
                 f,
-                "  LOST: a stored engine-wide dispatch rate, and changes made just before a crash"
+                "  LOST: a stored engine-wide dispatch rate, the limits and pauses of single keys, and changes made just before a crash"
             )?;
         }
         for name in &self.placeholders {

@@ -95,6 +95,7 @@ pub(crate) struct KeyQueues {
     /// The most jobs of a key that pools hold at once, unless it has an override.
     concurrency: u32,
     overrides: KeyOverrides,
+    has_had_overrides: bool,
     /// The keys in the table that are paused.
     paused_keys: u64,
     /// The hashes of the keys that wait for a retry, and whose names have yet to be read.
@@ -134,6 +135,7 @@ impl KeyQueues {
         KeyQueues {
             concurrency,
             overrides: KeyOverrides::default(),
+            has_had_overrides: false,
             paused_keys: 0,
             unnamed: OrderedSet::new(),
             owners,

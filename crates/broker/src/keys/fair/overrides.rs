@@ -15,6 +15,7 @@ impl KeyQueues {
     /// Takes a new version of the overrides. The keys that are in the table keep their flags and buckets.
     pub(crate) fn set_overrides(&mut self, all: &KeyOverrides, now_ns: u64) {
         self.overrides = all.clone();
+        self.has_had_overrides |= !all.is_empty();
         if all.has_rates() && self.rates.is_none() {
             self.rates = Some(Box::new(KeyRates::new(Limits::default(), self.keys.end())));
         }
@@ -75,6 +76,10 @@ impl KeyQueues {
             }
             false => self.concurrency,
         }
+    }
+
+    pub(crate) fn has_had_overrides(&self) -> bool {
+        self.has_had_overrides
     }
 
     /// Returns whether a key with a job is paused.

@@ -176,7 +176,7 @@ fn a_key_is_kept_until_its_bucket_is_full() {
     queues.release(2, 1);
     queues.advance(SECOND_NS * 3 / 2);
     assert_eq!((queues.bytes(), queues.next_due_ns()), (0, None));
-    assert_eq!(queues.throttled(2 * SECOND_NS), (1, 500_000));
+    assert_eq!(queues.throttled(2 * SECOND_NS), [(1, 500_000), (0, 0)]);
 }
 
 #[test]

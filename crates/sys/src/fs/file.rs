@@ -8,6 +8,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use pelton_rings::{PAGE_BYTES, PageBuf};
 use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
@@ -429,10 +431,28 @@ pub fn drop_page_cache(path: &Path) -> io::Result<()> {
     drop().map_err(|error| with_path("drop cached pages of", path, &error))
 }
 
+/// Drops the first `bytes`, or all if that is 0.
+///
+/// A cached segment takes a CPU for over 10 ms, and a thread that wakes on that CPU would wait for the end of a
+/// time slice. So this works in steps, and gives way after each that has found pages.
 fn drop_clean_pages(file: &File, bytes: u64) -> io::Result<()> {
-    let len = bytes.try_into().unwrap_or(0);
+    const STEP_BYTES: u64 = 1 << 20;
+    const EMPTY_STEP_MAX: Duration = Duration::from_micros(20);
+    for offset in (0..bytes).step_by(STEP_BYTES as usize) {
+        let began = Instant::now();
+        advise_unneeded(file, offset, STEP_BYTES.min(bytes - offset))?;
+        if began.elapsed() > EMPTY_STEP_MAX {
+            thread::yield_now();
+        }
+    }
+    // A folio that is larger than a step is dropped only by a call that covers it.
+    advise_unneeded(file, 0, bytes)
+}
+
+fn advise_unneeded(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+    let [offset, len] = [offset, bytes].map(|it| it.try_into().unwrap_or(0));
     // SAFETY: fadvise takes integers and an open descriptor.
-    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, len, libc::POSIX_FADV_DONTNEED) } {
+    match unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, len, libc::POSIX_FADV_DONTNEED) } {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }

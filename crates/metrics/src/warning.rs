@@ -123,7 +123,7 @@ warnings! {
     IdMemoryFull = "id_memory_full" {
         text: "refuses messages with new ids, because the shard's memory for ids is full",
         remedy: "give this topic a shorter time with set_id_time or a count with set_id_window, \
-            or raise the memory limit",
+            drain or bound the backlogs of memory topics, or raise the memory limit",
     }
     /// A job has run for longer than the `warn_after` of its workers. Counts attempts.
     JobSlow = "job_slow" {}

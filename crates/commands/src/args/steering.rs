@@ -122,5 +122,5 @@ fn rate(text: &str) -> Result<DispatchRate, String> {
             ..DispatchRate::default()
         })
     };
-    parse().ok_or_else(|| "expected jobs for a period of whole seconds and optionally a burst, such as 10/1s or 100/1m,5".into())
+    parse().ok_or_else(|| "expected at least 1 job for a period of whole seconds and optionally a burst, such as 10/1s or 100/1m,5; to stop a key, pause it".into())
 }

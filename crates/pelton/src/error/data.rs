@@ -378,7 +378,8 @@ pub enum ReceiptError {
     /// most of it, or more than its share of the reserve.
     #[error(
         "the entry was not stored: the shard has no memory for another id of this topic; give the topic a \
-         shorter time with set_id_time or a count with set_id_window, or raise memory_limit"
+         shorter time with set_id_time or a count with set_id_window, drain or bound the backlogs of memory \
+         topics, or raise memory_limit"
     )]
     IdMemoryFull,
     /// The pair was created by 0.2.0 or 0.3.0, and cannot store [ids](crate::Message::id) yet.

@@ -254,7 +254,7 @@ impl Topic {
         Cursor::new(self.all.clone(), subscription).seek(to.into())
     }
 
-    /// Delivers a subscription's messages from a time or a position on again. Unlike [`Topic::seek`], it
+    /// Delivers a subscription's messages from a [time](InitialPosition::Since) or a position on again. Unlike [`Topic::seek`], it
     /// drops nothing: earlier messages stay unacked or acked, as they were. Blocks until that is durable.
     ///
     /// Everything else is as after a seek, so all unacked messages start again without attempts.

@@ -5,7 +5,7 @@
 
 use pelton_ordered::OrderedSet;
 
-use super::deliveries::Exit;
+use super::deliveries::{ALL, Exit};
 use super::{SubInfo, Subscription};
 use crate::api::{
     KeyChange, KeyOverride, KeyOverrides, KeyRecord, NS_PER_MS, Now, Pause, RequestError,
@@ -178,13 +178,10 @@ impl Subscription {
             if self.overrides.table.get(hash) == new.as_ref() {
                 continue;
             }
-            // The key's jobs that are on offer were admitted under its old limits.
-            if let Some(held) = self
-                .selector
-                .keyed_pool()
-                .and_then(|it| it.queues.held_span(hash))
-            {
-                self.take_back(held, None, Exit::Stay, cx);
+            // The key's jobs that are on offer were admitted under its old limits. All offers return, because
+            // the later jobs of another key would overtake those of its jobs that did.
+            if (self.selector.keyed_pool()).is_some_and(|it| it.queues.has_held_job(hash)) {
+                self.take_back(ALL, None, Exit::Stay, cx);
             }
             self.overrides.set(hash, new, cx);
             if let Some(pool) = self.selector.keyed_pool_mut() {

@@ -2,8 +2,6 @@
 //!
 //! A key in the table only has flags for them, so that a pool without overrides never looks one up.
 
-use std::ops::Range;
-
 use pelton_flow::Limits;
 
 use super::rates::KeyRates;
@@ -87,15 +85,9 @@ impl KeyQueues {
         self.paused_keys > 0
     }
 
-    /// Returns a range of ordinals with all jobs of a key that pools hold, if there are any.
-    pub(crate) fn held_span(&self, hash: u32) -> Option<Range<u64>> {
+    /// Returns whether pools hold a job of the key with this hash.
+    pub(crate) fn has_held_job(&self, hash: u32) -> bool {
         let ids = [self.keys.find(hash), self.keys.narrow_key(hash)];
-        ids.iter()
-            .flatten()
-            .find(|&&it| self.keys[it].running > 0)?;
-        let own = (self.active.iter())
-            .filter(|it| matches!(*it.1, (id, Phase::Running(_)) if ids.contains(&Some(id))));
-        own.map(|it| *it.0..*it.0 + 1)
-            .reduce(|a, b| a.start.min(b.start)..a.end.max(b.end))
+        ids.iter().flatten().any(|&it| self.keys[it].running > 0)
     }
 }

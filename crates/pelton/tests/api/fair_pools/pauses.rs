@@ -30,6 +30,14 @@ fn a_paused_key_starts_nothing_uses_no_attempt_and_holds_up_no_other() {
 }
 
 #[test]
+fn a_pause_leaves_the_offers_of_another_key_in_their_order() {
+    let mut scene = Scene::new(Memory, 2);
+    scene.send("a1 b1 a2 b2");
+    scene.ask(|it| it.begin_set_key_paused("s", "a", true));
+    assert_eq!(scene.finish_all(), "b1 b2");
+}
+
+#[test]
 fn a_pause_ends_at_its_time_and_a_later_one_replaces_it() {
     let mut scene = Scene::new(Memory, 1);
     for (key, seconds) in [("a", 10), ("b", 10), ("b", 30), ("c", 5)] {

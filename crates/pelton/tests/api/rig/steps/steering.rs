@@ -86,7 +86,7 @@ impl Run<'_, '_> {
     }
 
     fn pick_key(&self) -> u32 {
-        self.world.index(self.plan.keys as usize) as u32
+        self.world.index(self.plan.keys) as u32
     }
 
     fn set_key(&mut self, sub: usize, key: u32, setting: KeySetting) {

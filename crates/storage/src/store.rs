@@ -51,6 +51,8 @@ struct Admission {
     disk_full: bool,
     /// The margin leaves sends no further segment, so each is checked.
     is_near_margin: bool,
+    /// The collector has been told that the log is near the margin, and that the disk has no room.
+    is_collecting_for_room: bool,
     /// Whether the last `AtMargin` event was `true`, and no `DiskFull` has followed.
     at_margin: bool,
     /// The largest block refused since the disk became full.
@@ -407,6 +409,11 @@ impl Store {
                 });
                 self.collector.on_acks();
             }
+            // A log can open near the margin, or get there before a measurement has shown the lack of room.
+            let lacks_room = is_near && margin.is_reached(self.allocator.size().current());
+            if !std::mem::replace(&mut admission.is_collecting_for_room, lacks_room) && lacks_room {
+                self.collector.on_acks();
+            }
         }
         self.fit_admission();
     }
@@ -582,13 +589,23 @@ impl Store {
             let cursor = topic.0.cursors().get(key.1);
             return cursor.map(|_| self.writer.next_ticket());
         }
-        if topic.0.index().has_extents()
-            || self.admission.is_near_margin
-            || self.allocator.is_full()
-        {
+        self.on_cursor_change(topic.0);
+        self.writer.ack(key, topic, delta)
+    }
+
+    /// Wakes the collector if an ack, or the removal of a cursor, may have left it something to do.
+    #[inline]
+    pub(crate) fn on_cursor_change(&mut self, topic: &TopicState) {
+        if topic.index().has_extents() || self.needs_space() {
             self.collector.on_acks();
         }
-        self.writer.ack(key, topic, delta)
+    }
+
+    /// Returns whether sends are refused, or soon will be. The log then does not roll, so only what
+    /// releases entries can wake the collector.
+    #[inline]
+    fn needs_space(&self) -> bool {
+        self.admission.is_near_margin || self.allocator.is_full()
     }
 
     /// On a full disk an append is refused instead.
@@ -635,10 +652,6 @@ impl Store {
 
     pub(crate) fn collector_bytes(&self) -> u64 {
         self.collector.buffer_bytes()
-    }
-
-    pub(crate) fn collect_soon(&mut self) {
-        self.collector.on_acks();
     }
 
     pub(crate) fn is_collecting(&self, topic: TopicRef) -> bool {
@@ -750,7 +763,9 @@ impl Store {
         } else if self.admission.is_on_last_segment {
             self.follow_files(events);
         }
-        if self.io.segments.packs_mut().take_changed() {
+        if self.io.segments.packs_mut().take_changed()
+            || self.needs_space() && self.io.segments.take_released()
+        {
             self.collector.on_acks();
         }
         if self.admission.disk_full {
@@ -794,7 +809,7 @@ impl Store {
             at_ns = self.collector.due_ns();
         }
         let is_starved = self.admission.starved || self.fetcher.is_starved();
-        if is_starved || self.admission.is_near_margin || self.allocator.is_full() {
+        if is_starved || self.needs_space() {
             at_ns = self.with_retries(at_ns, is_starved);
         }
         (at_ns != u64::MAX).then_some(at_ns)

@@ -66,8 +66,8 @@ impl Log {
     pub fn drop_sub(&mut self, slot: TopicSlot, sub: SubKey) {
         if let Some(topic) = self.topics.get_mut(slot) {
             topic.remove_cursor(sub);
-            if let Some(store) = self.store.as_mut().filter(|_| topic.index().has_extents()) {
-                store.collect_soon();
+            if let Some(store) = &mut self.store {
+                store.on_cursor_change(topic);
             }
         }
     }

@@ -127,6 +127,8 @@ pub(crate) struct Segments {
     last_id: u64,
     /// A segment may have become free since the last scan.
     needs_scan: bool,
+    /// Entries of segments were released since the last [`Segments::take_released`].
+    has_released: bool,
     sealed_bytes: u64,
     live_bytes: u64,
     packs: Packs,
@@ -411,11 +413,16 @@ impl Segments {
         if slot.is_pack() {
             return self.packs.release(slot, live);
         }
+        self.has_released = true;
         let segment = self.get_mut(slot);
         segment.live -= live;
         if segment.live.entries == 0 {
             self.needs_scan = true;
         }
+    }
+
+    pub(crate) fn take_released(&mut self) -> bool {
+        std::mem::take(&mut self.has_released)
     }
 
     /// Keeps a file for a read. Returns whether it is complete and synced.

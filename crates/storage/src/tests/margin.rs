@@ -5,6 +5,7 @@ use crate::fake::{Disk, Rng};
 use crate::{AckDelta, LogEvent, Options, Refused, SubKey, TopicSlot};
 
 const SUB: SubKey = SubKey(1);
+const HOLDER: SubKey = SubKey(2);
 const SEGMENT: u64 = 256 << 10;
 
 struct Run {
@@ -28,6 +29,19 @@ impl Run {
         Run::open(disk, options, rng)
     }
 
+    /// Returns a run in which no segment grows old enough to be collected for that reason.
+    fn uncollected(seed: u64) -> Run {
+        let options = Options {
+            segment_bytes: SEGMENT,
+            log_bytes: 1 << 30,
+            log_id: 77,
+            ..Options::default()
+        };
+        let mut disk = Disk::default();
+        disk.bytes_max = Some(12 * SEGMENT + seed * 50_021 % SEGMENT);
+        Run::open(disk, options, Rng(seed))
+    }
+
     fn open(disk: Disk, options: Options, rng: Rng) -> Run {
         let mut world = World::open(disk, options).unwrap().0;
         let slot = world.topic(1);
@@ -39,6 +53,19 @@ impl Run {
     fn restart(self) -> Run {
         let options = self.world.options.clone();
         Run::open(self.world.kill(), options, self.rng)
+    }
+
+    /// Restarts on a disk without room, and keeps only the cursors of `subs`.
+    fn restart_at_margin(mut self, subs: &[SubKey]) -> Run {
+        self.world.disk.bytes_max = Some(0);
+        let (options, rng) = (self.world.options.clone(), self.rng);
+        let mut world = World::open(self.world.kill(), options).unwrap().0;
+        let slot = world.topic(1);
+        for &sub in subs {
+            world.log.open_sub(slot, sub, None);
+        }
+        world.log.forget_unopened();
+        Run { world, slot, rng }
     }
 
     /// Returns whether all of `count` entries were accepted.
@@ -90,6 +117,34 @@ impl Run {
         log.trim(self.slot, end);
         log.commit_soon();
         self.world.run_until_idle();
+    }
+
+    /// Fills the disk with entries of `other`, and every tenth entry with one of the run's topic.
+    fn fill_mostly_with(&mut self, other: TopicSlot) {
+        while self.send(1) {
+            for _ in 0..9 {
+                let _ = self.world.append(other, &[2; 3_000]);
+            }
+        }
+        self.fill();
+    }
+
+    /// Acks all but every tenth entry.
+    fn ack_most(&mut self) {
+        let log = &mut self.world.log;
+        for ordinal in (log.first(self.slot)..log.end(self.slot)).filter(|it| it % 10 != 0) {
+            let at = log.position_before(self.slot, ordinal + 1).unwrap();
+            log.ack_record(self.slot, SUB, AckDelta::Ranges(&[(at, 1)]));
+        }
+        log.commit_soon();
+        self.rest();
+    }
+
+    fn assert_gets_room(&mut self, seed: u64) {
+        // The collector pauses after each disk operation, which takes a whole step of a rest.
+        (0..20).for_each(|_| self.rest());
+        assert!(self.world.log.stats().packs > 0, "seed {seed}");
+        assert!(!self.is_at_margin() && self.send(1), "seed {seed}");
     }
 
     fn is_at_margin(&self) -> bool {
@@ -159,6 +214,49 @@ fn sends_get_nothing_of_what_outputs_take_from_the_margin() {
     run.consume_all_but(0);
     run.rest();
     assert!(!run.is_at_margin() && run.send(200));
+}
+
+#[test]
+fn deleting_a_subscription_after_a_restart_at_the_margin_makes_room() {
+    for seed in seeds(4, 100) {
+        let mut run = Run::uncollected(seed);
+        run.world.log.open_sub(run.slot, HOLDER, None);
+        run.fill();
+        run.ack_most();
+        run = run.restart_at_margin(&[SUB, HOLDER]);
+        run.fill();
+        assert_eq!(run.world.log.stats().packs, 0, "seed {seed}");
+        run.world.log.drop_sub(run.slot, HOLDER);
+        run.assert_gets_room(seed);
+    }
+}
+
+#[test]
+fn deleting_or_trimming_a_topic_at_the_margin_makes_room() {
+    for seed in seeds(4, 100) {
+        let mut run = Run::uncollected(seed);
+        let other = run.world.topic(2);
+        run.fill_mostly_with(other);
+        let log = &mut run.world.log;
+        match seed % 2 {
+            0 => log.drop_topic(other),
+            _ => log.trim(other, log.end(other)),
+        }
+        run.assert_gets_room(seed);
+    }
+}
+
+#[test]
+fn a_log_that_opens_at_the_margin_collects_what_was_released_before() {
+    for seed in seeds(4, 100) {
+        let mut run = Run::uncollected(seed);
+        run.world.log.open_sub(run.slot, HOLDER, None);
+        run.fill();
+        run.ack_most();
+        // The program ends just after it has deleted `HOLDER`, so the next run does not open that.
+        run = run.restart_at_margin(&[SUB]);
+        run.assert_gets_room(seed);
+    }
 }
 
 #[test]

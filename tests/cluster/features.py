@@ -283,7 +283,10 @@ def dead_letter(cluster, client, topic):
     source = f"{topic_path(topic)}/subscription/s"
     same([it["payload"] for it in node.get(f"{source}/deadLetters")[0]["messages"]], ["before", "after"])
     same(node.call("POST", f"{source}/returnDeadLetters").json(), {"returned": 2})
-    same(read(client, topic), [b"before", b"after"])
+    # The marker of the last read has not been acked.
+    consumer = client.subscribe(topic, "s")
+    same([receive(consumer).data() for _ in range(3)], [b"end", b"before", b"after"])
+    consumer.close()
 
 
 def delay(_cluster, client, topic):

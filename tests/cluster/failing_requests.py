@@ -1,10 +1,12 @@
 """A store refuses only some requests. That raises an alert and loses nothing, and the cluster recovers by itself."""
 
+import contextlib
 import json
 import time
 
+import pulsar
 from alerts import Alert
-from clients import connect, same, send, subscribe
+from clients import backlog, connect, read, same, send, subscribe
 from cluster import Cluster
 from faults import report, wait_share
 from node import Node, pelton, topic_path
@@ -28,11 +30,16 @@ from web import request
 STORE_ALERT = "PeltonObjectStoreFailing"
 
 
-def behind_proxies(cluster: Cluster, rule: Rule = allow_all) -> tuple[Trial, list[S3Proxy]]:
-    """Gives each node a proxy of its own."""
+def add_proxies(cluster: Cluster, rule: Rule = allow_all) -> tuple[dict[str, str], list[S3Proxy]]:
+    """Gives each node a proxy of its own, and returns their addresses by node too."""
     proxies = {name: S3Proxy(cluster.infra.s3.port, rule) for name in ("n1", "n2", "n3")}
     cluster.links |= proxies
-    return Trial(cluster, s3_urls={name: it.url for name, it in proxies.items()}), list(proxies.values())
+    return {name: it.url for name, it in proxies.items()}, list(proxies.values())
+
+
+def behind_proxies(cluster: Cluster, rule: Rule = allow_all) -> tuple[Trial, list[S3Proxy]]:
+    urls, proxies = add_proxies(cluster, rule)
+    return Trial(cluster, s3_urls=urls), proxies
 
 
 def set_rule(proxies: list[S3Proxy], rule: Rule) -> None:
@@ -84,6 +91,31 @@ def s3_refuses_large(cluster: Cluster) -> None:
     wait_share(cluster, victim)
     alert.check()
     trial.finish()
+
+
+def s3_refuses_letter(cluster: Cluster) -> None:
+    """A dead letter that is too large for NATS is the only upload, since the logs are too short for packs."""
+    urls, proxies = add_proxies(cluster, limit_bodies(1 << 20))
+    cluster.start(sizes=[], s3_urls=urls)
+    topic, letters, payload = cluster.topic_on(0, "jobs"), cluster.topic_on(1, "letters"), bytes(2 << 20)
+    owner = cluster.owner(topic)
+    with connect(cluster.nodes) as client:
+        subscribe(client, letters).close()
+        consumer = subscribe(client, topic)
+        owner.call("POST", f"{topic_path(topic)}/deadLetter", {"maxRedeliverCount": 1, "topic": letters})
+        send(client, topic, [payload])
+
+        def is_given_up() -> bool:
+            with contextlib.suppress(pulsar.Timeout):
+                consumer.negative_acknowledge(consumer.receive(200))
+            return "dead_letter_failed" in owner.output()
+
+        until("the letter is refused", is_given_up)
+        wait_failing([owner], "an upload", "413")
+        set_rule(proxies, allow_all)
+        wait_recovered(cluster)
+        until("the letter is stored", lambda: backlog(owner, topic) == 0)
+        same(read(client, letters), [payload])
 
 
 def s3_refuses_deletes(cluster: Cluster) -> None:
@@ -152,13 +184,14 @@ def nats_lowers_payload(cluster: Cluster) -> None:
     trial.finish()
 
 
+def users(*denied: str) -> str:
+    """Returns the settings of NATS under which no client may publish to `denied`."""
+    permissions = json.dumps({"publish": {"deny": ["nothing", *denied]}})
+    return f"authorization {{ users: [{{ user: a, password: a, permissions: {permissions} }}] }}\nno_auth_user: a"
+
+
 def nats_denies(cluster: Cluster) -> None:
     """After a reload, the nodes may neither purge any log nor append to one of them. They keep their leases."""
-
-    def users(*denied: str) -> str:
-        permissions = json.dumps({"publish": {"deny": ["nothing", *denied]}})
-        return f"authorization {{ users: [{{ user: a, password: a, permissions: {permissions} }}] }}\nno_auth_user: a"
-
     with own_nats(cluster, extra=users()) as jetstream:
         trial = Trial(cluster)
         alert, owner = Alert(cluster, "PeltonNatsFailing"), cluster.owner(trial.topics[0])
@@ -170,9 +203,34 @@ def nats_denies(cluster: Cluster) -> None:
         until(f"{owner.name} gives the shard up", lambda: cluster.shard_of(trial.topics[0])["owner"] != owner.name)
         jetstream.reload(users())
         trial.wait_receipts(time.monotonic())
-        until("all nodes are healthy", lambda: all(health(node).status == 200 for node in cluster.nodes))
+        wait_recovered(cluster)
         alert.check()
         trial.finish()
 
 
-SCENARIOS = [s3_refuses_large, s3_refuses_deletes, s3_limits_writes, nats_lowers_payload, nats_denies]
+def nats_denies_trims(cluster: Cluster) -> None:
+    """Only one node's trims fail, so its shard moves. The failure that it remembers does not fail the status."""
+    with own_nats(cluster, extra=users()) as jetstream:
+        trial = Trial(cluster)
+        topic = trial.topics[0]
+        owner = cluster.owner(topic)
+        jetstream.reload(users(f"$JS.API.STREAM.PURGE.{cluster.name}-log-0"))
+        trial.start_load("second", "fill,produce", cluster.nodes, [topic])
+        wait_failing([owner], "a trim", "cannot purge")
+        until(f"{owner.name} gives the shard up", lambda: cluster.shard_of(topic)["owner"] != owner.name)
+        jetstream.reload(users())
+        wait_recovered(cluster)
+        status = pelton("cluster", "status", "--url", owner.admin_url)
+        assert f"{owner.name}, on which a shard has recently failed" in status.stderr, status.stderr
+        trial.finish()
+
+
+SCENARIOS = [
+    s3_refuses_large,
+    s3_refuses_letter,
+    s3_refuses_deletes,
+    s3_limits_writes,
+    nats_lowers_payload,
+    nats_denies,
+    nats_denies_trims,
+]

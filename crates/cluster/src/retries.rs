@@ -24,7 +24,8 @@ pub(crate) enum Request {
     Delete,
     /// To the log of this logical shard.
     Append(u32),
-    Trim,
+    /// Of the log of this logical shard.
+    Trim(u32),
     /// Moving the logs out of a full JetStream.
     Spill,
     /// Filling the reserve.
@@ -42,7 +43,7 @@ impl Request {
             Request::Upload(_) => "an upload to the object store",
             Request::Delete => "a delete in the object store",
             Request::Append(_) => "an append to a log in NATS",
-            Request::Trim => "a trim of a log",
+            Request::Trim(_) => "a trim of a log",
             Request::Spill => "a move of a log to the object store",
             Request::Reserve => "a write to the reserve in NATS",
             Request::Bucket => "a request for the leases or the catalog in NATS",

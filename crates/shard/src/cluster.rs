@@ -249,9 +249,11 @@ pub struct NodeStatus {
     pub shards: usize,
     /// Their load, in percent of one CPU.
     pub load: f64,
-    /// Why one of its requests keeps failing, or a logical shard has recently failed on it. Other nodes are
-    /// then preferred.
+    /// Why one of its requests keeps failing. Other nodes are then preferred.
     pub error: Option<String>,
+    /// Otherwise why a logical shard has recently failed on it. Other nodes are then preferred too.
+    #[serde(default)]
+    pub recent_failure: Option<String>,
 }
 
 /// One logical shard of a cluster.

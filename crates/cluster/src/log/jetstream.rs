@@ -95,6 +95,7 @@ impl JetStream {
         Ok(JetStream {
             trimmer: Trimmer {
                 nats: nats.clone(),
+                shard,
                 stream: reader.clone(),
                 name: name.clone(),
                 spills,

@@ -19,6 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct Trimmer {
     pub(super) nats: Nats,
+    pub(super) shard: u32,
     pub(super) stream: Stream<()>,
     pub(super) name: String,
     pub(super) spills: Spills,
@@ -32,7 +33,7 @@ impl Trimmer {
         loop {
             let sequence = *sequences.borrow_and_update();
             let result = self.trim(sequence, &mut unspilled_at).await;
-            retry.record(Request::Trim, &result);
+            retry.record(Request::Trim(self.shard), &result);
             let is_open = match result {
                 Ok(()) => sequences.changed().await.is_ok(),
                 Err(error) => {

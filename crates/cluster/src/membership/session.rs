@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -50,6 +50,8 @@ pub(crate) struct Session {
     data: DataThreads,
     pub(crate) objects: Objects,
     pub(crate) access: watch::Sender<Access>,
+    /// The size of the largest payload of a call whose upload has failed since the last probe began, or 0.
+    pub(crate) refused_call_bytes: AtomicUsize,
     pub(crate) leases: Bucket,
     pub(crate) view: watch::Receiver<View>,
     pub(crate) catalog: Bucket,
@@ -146,6 +148,7 @@ impl Session {
             data,
             failure: watch::Sender::default(),
             access: watch::Sender::default(),
+            refused_call_bytes: AtomicUsize::new(0),
             shard_failures: AtomicU64::new(0),
             has_unclean_stop: AtomicBool::new(false),
             nats,

@@ -128,6 +128,9 @@ pub(crate) struct Heartbeat {
     /// The error of a request that keeps failing, or a recent failure of a shard that may lie with this
     /// node, such as a full disk.
     pub(crate) failure: Option<String>,
+    /// Whether that is the failure of a shard, so that nothing is failing now.
+    #[serde(default)]
+    pub(crate) is_failure_past: bool,
     /// Whether a probe of the object store has just succeeded.
     #[serde(default)]
     pub(crate) reaches_store: bool,
@@ -422,10 +425,16 @@ impl View {
     /// Returns whether another node can take shards and has shown that it can use the object store, with
     /// an upload of `bytes`.
     pub(crate) fn has_peer_with_store(&self, bytes: usize) -> bool {
-        let works = |id: &NodeId| {
-            let it = &self.members[id].heartbeat;
-            it.failure.is_none() && it.reaches_store && it.probed_bytes >= bytes
-        };
+        self.has_peer(|it| it.reaches_store && it.probed_bytes >= bytes)
+    }
+
+    /// Returns whether another node can take shards and is not failing.
+    pub(crate) fn has_working_peer(&self) -> bool {
+        self.has_peer(|_| true)
+    }
+
+    fn has_peer(&self, is_suitable: impl Fn(&Heartbeat) -> bool) -> bool {
+        let works = |id: &NodeId| !self.is_failing(id) && is_suitable(&self.members[id].heartbeat);
         // A shard that no peer has room for would only come back.
         let has_room = |id: &NodeId| {
             self.shards_of(&self.id) == 0 || self.shards_of(id) < self.capacity(id) as usize
@@ -524,7 +533,8 @@ impl View {
         };
         let status = |(id, it): (&NodeId, &Member)| NodeStatus {
             shards: self.shards_of(id),
-            error: it.heartbeat.failure.clone(),
+            error: (it.heartbeat.failure.clone()).filter(|_| !it.heartbeat.is_failure_past),
+            recent_failure: (it.heartbeat.failure.clone()).filter(|_| it.heartbeat.is_failure_past),
             name: it.heartbeat.name.clone(),
             endpoints: it.heartbeat.endpoints.clone(),
             is_live: !it.is_dead(),

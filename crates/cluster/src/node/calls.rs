@@ -2,6 +2,7 @@
 //! object store.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_nats::{Message, RequestErrorKind, Subscriber};
@@ -136,8 +137,12 @@ pub(super) fn scratch(objects: &Objects) -> Objects {
 async fn pack(session: &Session, mut payload: Vec<u8>) -> Result<Bytes> {
     let mut kind = INLINE;
     if payload.len() >= session.nats.payload_bytes_max() {
-        let name = unique_id();
-        scratch(&session.objects).put(&name, payload.into()).await?;
+        let (name, bytes) = (unique_id(), payload.len());
+        let put = scratch(&session.objects).put(&name, payload.into()).await;
+        // The caller may repeat the call without end, as it does for a dead letter. The probes stand in for
+        // those attempts, so they must be as large.
+        let refused = &session.refused_call_bytes;
+        put.inspect_err(|_| _ = refused.fetch_max(bytes, Ordering::Relaxed))?;
         (payload, kind) = (name.into_bytes(), OBJECT);
     }
     payload.push(kind);

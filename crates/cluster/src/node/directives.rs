@@ -110,7 +110,9 @@ fn check_pin(view: &View, shards: u32, shard: u32, name: &str) -> Result<(), Str
         [] => "is dead or stopping",
         [_, _, ..] => "is not the only one of that name; set --node-name",
         [id] if view.is_drained(id) => "is drained; resume it first",
-        [id] if view.is_failing(id) => "is failing; see `pelton cluster status`",
+        [id] if view.is_failing(id) => {
+            "is failing, or a shard has recently failed on it; see `pelton cluster status`"
+        }
         [id] if others >= view.capacity(id) as usize => "has no room for another logical shard",
         [_] => return Ok(()),
     };

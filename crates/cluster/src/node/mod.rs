@@ -169,6 +169,7 @@ async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints, keys: Opti
         let heartbeat = Heartbeat {
             authenticates: session.options.authenticates,
             format: FORMAT,
+            is_failure_past: error.is_none(),
             failure: error.or(failure.map(|(_, error)| error)),
             reaches_store: access.probed_bytes.is_some(),
             probed_bytes: access.probed_bytes.unwrap_or(0),

@@ -27,8 +27,8 @@ const HUNG_AFTER_ROUNDS: u32 = 15;
 /// The pause before a shard that has failed is given up, so that it does not race from node to node.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 
-/// How long an append may fail while the node has its lease. This outlasts several elections.
-const APPEND_PATIENCE: Duration = Duration::from_secs(30);
+/// How long an append or a trim may fail while the node has its lease. This outlasts several elections.
+const LOG_PATIENCE: Duration = Duration::from_secs(30);
 
 struct Tenure {
     session: Arc<Session>,
@@ -206,14 +206,21 @@ impl Tenure {
     /// Returns why this node cannot serve the shard although another may.
     ///
     /// A shard that cannot append is of no use where it is, so that needs no proof from another node. The
-    /// next owner also checks the stream, and names a setting that is at fault.
+    /// next owner also checks the stream, and names a setting that is at fault. One that cannot trim still
+    /// takes sends, so it stays unless there is a node that is not failing.
     async fn wait_until_unable(&self) -> Error {
-        let is_own = |it: &Failure| it.request == Request::Append(self.shard);
         loop {
             if let Some(error) = self.session.access.borrow().fails_alone.clone() {
                 return error;
             }
-            if let Some(failure) = self.session.nats.retries.find(APPEND_PATIENCE, is_own) {
+            let has_peer = self.session.view.borrow().has_working_peer();
+            let is_cause = |it: &Failure| match it.request {
+                Request::Append(shard) => shard == self.shard,
+                // The probes decide about the object store.
+                Request::Trim(shard) => shard == self.shard && has_peer && !it.is_of_store(),
+                _ => false,
+            };
+            if let Some(failure) = self.session.nats.retries.find(LOG_PATIENCE, is_cause) {
                 return Error::Local(failure.error.to_string());
             }
             time::sleep(FAILURE_DELAY).await;

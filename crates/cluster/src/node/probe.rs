@@ -7,6 +7,7 @@
 //! A node that has given up its shards makes no other requests. It is failing until its probe succeeds.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time;
@@ -32,7 +33,9 @@ pub(crate) async fn watch_store(session: Arc<Session>) {
     loop {
         time::sleep(INTERVAL).await;
         let (failures, wanted) = (objects.failures(), session.view.borrow().refused_bytes());
+        let call_bytes = session.refused_call_bytes.swap(0, Ordering::Relaxed);
         let is_due = std::mem::replace(&mut failures_seen, failures) != failures
+            || call_bytes > 0
             || retries.find(Duration::ZERO, Failure::is_of_store).is_some()
             || wanted.is_some()
             // A node of 0.7.0 asks for probes only in this way.
@@ -41,8 +44,8 @@ pub(crate) async fn watch_store(session: Arc<Session>) {
             session.access.send_replace(Access::default());
             continue;
         }
-        let refused_before = session.access.borrow().refused_bytes;
-        let own_bytes = retries.upload_bytes().max(refused_before.unwrap_or(0));
+        let refused_before = session.access.borrow().refused_bytes.unwrap_or(0);
+        let own_bytes = retries.upload_bytes().max(call_bytes).max(refused_before);
         let (bytes, mut access) = (own_bytes.max(wanted.unwrap_or(0)), Access::default());
         match probe(&objects, &session.id, bytes).await {
             Ok(()) => {

@@ -14,6 +14,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
 use pelton_shard::log;
 use pelton_shard::text::{argument_without_secrets, without_secrets};
+use tokio::sync::Semaphore;
 
 use self::aws_variables::Variables;
 use crate::error::{Error, Result};
@@ -22,6 +23,10 @@ use crate::retries::{Request, Retries};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The most deletes that a node makes or repeats at a time. Each collection adds some, so a store that
+/// refuses them would otherwise get ever more requests.
+const DELETES_MAX: usize = 16;
+
 /// The objects below one prefix. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Objects {
@@ -29,6 +34,7 @@ pub(crate) struct Objects {
     prefix: Path,
     requests: Arc<AtomicU64>,
     failures: Arc<AtomicU64>,
+    deletes: Arc<Semaphore>,
     holds: Holds,
     retries: Retries,
 }
@@ -85,6 +91,7 @@ impl Objects {
             prefix,
             requests: Arc::default(),
             failures: Arc::default(),
+            deletes: Arc::new(Semaphore::new(DELETES_MAX)),
             holds: Holds::default(),
             retries: Retries::default(),
         }
@@ -130,6 +137,12 @@ impl Objects {
     pub(crate) async fn upload(&self, name: &str, bytes: Bytes) {
         let put = || self.put(name, bytes.clone());
         self.persist(Request::Upload(bytes.len()), put).await;
+    }
+
+    /// Like [`Objects::delete`], for as long as it takes.
+    pub(crate) async fn remove(&self, name: &str) {
+        let _permit = self.deletes.acquire().await;
+        self.persist(Request::Delete, || self.delete(name)).await;
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
@@ -243,7 +256,28 @@ fn failed(error: object_store::Error) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+    use futures_util::future::join_all;
+    use object_store::memory::InMemory;
+    use object_store::throttle::{ThrottleConfig, ThrottledStore};
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn deletes_that_do_not_end_are_limited_in_number() {
+        let slow = ThrottleConfig {
+            wait_delete_per_call: Duration::from_secs(60),
+            ..ThrottleConfig::default()
+        };
+        let store = Arc::new(ThrottledStore::new(InMemory::new(), slow));
+        let objects = Objects::with_store(store, Path::default());
+        let folders = Vec::from_iter((0..25).map(|it| objects.folder(&format!("shard-{it}"))));
+        let mut deletes = Box::pin(join_all(folders.iter().map(|it| it.remove("pack"))));
+        assert!((&mut deletes).now_or_never().is_none());
+        assert_eq!(objects.requests(), DELETES_MAX as u64);
+        deletes.await;
+        assert_eq!(objects.requests(), 25);
+    }
 
     #[test]
     fn errors_hold_no_credentials() {

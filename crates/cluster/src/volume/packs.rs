@@ -65,8 +65,7 @@ impl Packs {
     }
 
     pub(super) async fn delete(&self, object: &str) {
-        let delete = || self.objects.delete(object);
-        self.objects.persist(Request::Delete, delete).await;
+        self.objects.remove(object).await;
     }
 
     /// Returns the names of all of the shard's objects.

@@ -43,6 +43,12 @@ fn status(admin: &AdminArgs, json: bool) -> Result<(), CliError> {
             is_fine = false;
             warn(&format!("node {} is failing: {error}", node.name));
         }
+        if let Some(error) = &node.recent_failure {
+            let name = &node.name;
+            warn(&format!(
+                "other nodes are preferred to {name}, on which a shard has recently failed: {error}"
+            ));
+        }
     }
     let is_full = status.stores.is_jetstream_full;
     if is_full {

@@ -42,7 +42,8 @@ pub(in crate::admin::handlers) fn status(cx: &Context) -> Option<Status> {
         .for_each(|it| redact(cx, &mut it.error));
     // Metrics and the exit status of `pelton cluster status` depend on the presence of these.
     let own = [&mut status.object_store_error, &mut status.nats_error];
-    let errors = status.nodes.iter_mut().map(|it| &mut it.error).chain(own);
+    let nodes = status.nodes.iter_mut();
+    let errors = (nodes.flat_map(|it| [&mut it.error, &mut it.recent_failure])).chain(own);
     for error in errors.flatten().filter(|_| cx.is_restricted()) {
         *error = "only a superuser is shown the cause".to_owned();
     }

@@ -13,6 +13,7 @@ def pair(cluster):
     first, second = (Member(cluster, name) for name in ("first", "second"))
     first.start()
     first.wait_for("receipt 100\n")
+    first.wait_for("health: Ok")
     second.start()
     second.wait_for("standby: NotOwner")
 

@@ -33,7 +33,10 @@ fn main() -> Result<(), Box<dyn Error>> {
             Some(engine) if mode == ["bank"] => {
                 pair_bank::serve(&engine, stop).map_err(|it| it as Box<dyn Error>)?
             }
-            Some(engine) => serve(&engine, stop)?,
+            Some(engine) => {
+                println!("health: {:?}", pair.health());
+                serve(&engine, stop)?
+            }
             None if was_standby => {}
             None => was_standby = refuses(&pair.engine())?,
         }

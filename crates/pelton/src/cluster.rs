@@ -34,7 +34,7 @@ use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pelton_cluster::{Node, Options};
-use pelton_shard::cluster::{Endpoints, Host};
+use pelton_shard::cluster::{Endpoints, Host, Status};
 use pelton_shard::fork::Process;
 use pelton_shard::text::make_absolute_unless_secret;
 use pelton_shard::{DROP_DEADLINE, ReplyFrom, ShardLoad, Volume, host_name, make_absolute, reply};
@@ -42,6 +42,20 @@ use pelton_shard::{DROP_DEADLINE, ReplyFrom, ShardLoad, Volume, host_name, make_
 use crate::error::{Error, ErrorKind, FORKED};
 use crate::ownership::Loss;
 use crate::{Builder, Engine};
+
+fn problem_of(status: Status) -> Option<String> {
+    let own = match (status.has_lease, status.stores.is_jetstream_full) {
+        (_, true) => Some("JetStream is full, so writes wait; give it more space"),
+        (false, _) => Some("this member cannot renew its lease in NATS, so its calls wait"),
+        _ => None,
+    };
+    let causes = [
+        own.map(str::to_owned),
+        status.object_store_error,
+        status.nats_error,
+    ];
+    (causes.into_iter().flatten()).reduce(|all, next| format!("{all}; {next}"))
+}
 
 fn backend(error: impl ToString) -> Error {
     Error::new(ErrorKind::Io, error.to_string())
@@ -180,6 +194,17 @@ impl Pair {
             .filter(|it| it.is_owner())
     }
 
+    /// Checks this member's requests to NATS and the object store, whether it is active or the standby. It
+    /// waits for neither. [`Engine::health`] covers the active engine itself.
+    ///
+    /// # Errors
+    /// Names the cause if the member has no lease, JetStream is full, or a request has been failing for ten seconds.
+    pub fn health(&self) -> Result<(), Error> {
+        let node = self.node.as_ref().filter(|_| self.process.is_current());
+        let node = node.ok_or_else(|| Error::new(ErrorKind::Forked, FORKED))?;
+        problem_of(node.cluster().status()).map_or(Ok(()), |it| Err(backend(it)))
+    }
+
     /// Stores what the engine has accepted, and hands its topics to a standby. Blocks.
     ///
     /// # Errors
@@ -263,4 +288,33 @@ impl Host for Engines {
     }
 
     fn on_records_changed(&self) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_unhealthy_for_each_of_its_failing_requests() {
+        let healthy = Status {
+            name: "orders".into(),
+            node: "a".into(),
+            has_lease: true,
+            object_store_error: None,
+            nats_error: None,
+            failing_requests: Vec::new(),
+            shard_failures: 1,
+            is_giving_way: false,
+            stores: Default::default(),
+            nodes: Vec::new(),
+            shards: Vec::new(),
+        };
+        assert_eq!(problem_of(healthy.clone()), None);
+        let failing = problem_of(Status {
+            has_lease: false,
+            object_store_error: Some("status 413".into()),
+            ..healthy
+        });
+        assert!(failing.is_some_and(|it| it.contains("lease") && it.contains("413")));
+    }
 }

@@ -102,6 +102,12 @@ impl Context {
         }
     }
 
+    /// Returns the catalogs of the servers that reports cover.
+    pub(super) fn catalogs(&self) -> impl Iterator<Item = &Catalog> {
+        let logical = self.logical.iter().flat_map(BTreeMap::values);
+        logical.chain([&self.shared]).map(|it| &it.catalog)
+    }
+
     /// Returns the way to all logical shards, if this is the front server of a node.
     pub(super) fn front(&self) -> Option<&Member> {
         self.shared.member.as_ref().filter(|it| it.is_front())

@@ -97,6 +97,11 @@ impl Catalog {
         self.published.any_partitioned()
     }
 
+    /// Returns whether an unfinished operation has failed in every retry of the last ten seconds.
+    pub(crate) fn keeps_failing(&self) -> bool {
+        self.published.retries.keeps_failing()
+    }
+
     /// Counts a new producer of a topic. The producer must wait for the verdict, if there is one;
     /// without any policies there is none.
     pub(crate) fn admit_producer(&self, topic: TopicPath) -> (ProducerPermit, Option<Pending<()>>) {

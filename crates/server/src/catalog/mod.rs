@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `handle`, `link` | requests from the server's other threads, and from the library |
 //! | `jobs` | the steps of each request, and the order in which requests run |
-//! | `published` | what other threads read without a request |
+//! | `published`, `failing` | what other threads read without a request |
 //! | `namespaces`, `topics` | the state of namespaces and of topics |
 //! | `policies`, `rights` | policies and permissions |
 //! | `compatibility` | whether a schema may follow another |
@@ -18,6 +18,7 @@
 //! | `shards`, `store` | requests to the shards; the records in `server.redb` or in a cluster |
 
 mod compatibility;
+mod failing;
 mod handle;
 mod jobs;
 mod link;
@@ -211,6 +212,10 @@ impl Worker {
             let has_work = !self.intents.is_empty()
                 || self.policies.has_pending()
                 || self.creator.any_unrepaired();
+            if !has_work {
+                // A request may have finished what the retries could not.
+                self.published.retries.record(false);
+            }
             let expiry = self.expiry.delay(&self.policies).map_or_else(never, after);
             select! {
                 recv(jobs) -> job => match job {

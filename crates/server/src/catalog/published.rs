@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 
+use super::failing::FailedRounds;
 use super::placement::Placement;
 use super::rights::Rights;
 use super::store::{Snapshot, Store};
@@ -21,6 +22,7 @@ pub(super) struct Published {
     /// A copy of [`Rights::revocations`] that is cheap enough to read in every turn.
     revocations: AtomicU64,
     placement: Arc<Placement>,
+    pub(super) retries: FailedRounds,
 }
 
 impl Published {
@@ -35,6 +37,7 @@ impl Published {
             rights: ArcSwap::from_pointee(Rights::load(snapshot)?),
             revocations: AtomicU64::new(0),
             placement,
+            retries: FailedRounds::default(),
         })
     }
 

@@ -262,10 +262,12 @@ impl Worker {
 
     /// Retries unfinished work. A failure is not fatal: on a full disk, consumers must still be served.
     pub(in crate::catalog) fn retry(&mut self) {
+        let mut has_failed = false;
         for topic in self.intents.topics() {
             if !self.queue.is_held(&Reach::of(&topic))
                 && let Err(refusal) = self.complete(&topic)
             {
+                has_failed = true;
                 log!(
                     WARN,
                     "operation_unfinished",
@@ -275,7 +277,9 @@ impl Worker {
             }
         }
         for topic in self.creator.take_unrepaired() {
-            if self.queue.is_held(&Reach::of(&topic)) || self.repair(&topic).is_err() {
+            let is_held = self.queue.is_held(&Reach::of(&topic));
+            if is_held || self.repair(&topic).is_err() {
+                has_failed |= !is_held;
                 self.creator.defer_repair(topic);
             }
         }
@@ -287,6 +291,7 @@ impl Worker {
                 false => self.propagate_policies(scope),
             });
         if let Some(refusal) = Vec::from_iter(results.filter_map(Result::err)).first() {
+            has_failed = true;
             log!(
                 WARN,
                 "operation_unfinished",
@@ -294,6 +299,7 @@ impl Worker {
                 refusal.text
             );
         }
+        self.published.retries.record(has_failed);
     }
 
     /// Creates declared partitions that do not exist: those held in memory before a restart, and those

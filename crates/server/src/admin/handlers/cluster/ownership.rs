@@ -186,7 +186,7 @@ fn store_metrics(page: &mut Page, stores: &StoreStatus) {
     for (shard, size) in &stores.sizes {
         page.number(&[("shard", &shard.to_string())], size.stream_bytes);
     }
-    let help = "Size of the logical shard's packs in the object store.";
+    let help = "Size of the logical shard's packs in the object store, without those that wait for their delete.";
     page.family("pelton_cluster_pack_bytes", Kind::Gauge, help);
     for (shard, size) in &stores.sizes {
         page.number(&[("shard", &shard.to_string())], size.pack_bytes);

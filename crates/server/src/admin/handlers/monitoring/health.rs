@@ -16,6 +16,10 @@ pub(in crate::admin) async fn check(cx: &Context) -> Result {
 pub(in crate::admin) async fn check_with_room(cx: &Context) -> Result {
     let status = ownership::status(cx);
     let mut problems = problems_of_node(cx, status.as_ref());
+    if cx.catalogs().any(|it| it.keeps_failing()) {
+        problems
+            .push("an admin operation keeps failing, see operation_unfinished in the log".into());
+    }
     if let Some(status) = status {
         let requests = status.failing_requests.iter();
         problems

@@ -92,7 +92,7 @@ impl Topic {
         self.begin_change_key(subscription, key.as_ref(), change)
     }
 
-    /// [Overrides](Topic::set_key_paused#overrides) the pool's [`key_rate`](crate::SubscribeBuilder::key_rate) for
+    /// [Overrides](Topic::set_key_paused) the pool's [`key_rate`](crate::SubscribeBuilder::key_rate) for
     /// one key, even if the pool has none; `None` removes the override. Blocks until the change is durable.
     ///
     /// The key keeps its tokens or its debt, so raising the rate of a busy key causes no burst.
@@ -120,7 +120,7 @@ impl Topic {
         self.begin_change_key(subscription, key.as_ref(), KeyChange::Rate(rate))
     }
 
-    /// [Overrides](Topic::set_key_paused#overrides) the pool's
+    /// [Overrides](Topic::set_key_paused) the pool's
     /// [`key_concurrency`](crate::SubscribeBuilder::key_concurrency) for one key; `None` removes the override.
     /// Blocks until the change is durable.
     ///

@@ -39,7 +39,7 @@ impl Charge {
 pub(crate) struct Tracking {
     limit: u64,
     room: u64,
-    /// What other uses leave for the room and the overrides together.
+    /// The bytes that other uses of memory leave for `room` and the overrides together.
     offered: u64,
     used: Charge,
     /// Topics with a subscription that waits for room.

@@ -14,7 +14,7 @@ use crate::error::Error;
 /// A request keeps failing once it has failed for this long. An election in NATS takes up to 9 s.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a request is for.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
     List,

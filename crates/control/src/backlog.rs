@@ -114,7 +114,7 @@ pub struct PeekedMessage {
     pub index: Option<u32>,
     /// When it was stored.
     pub publish_unix_ms: u64,
-    /// What it waits for.
+    /// Its delivery state.
     pub state: EntryState,
     /// When a worker of a pool started it, if it is running.
     pub started_unix_ms: Option<u64>,

@@ -189,7 +189,7 @@ pub struct Status {
     pub object_store_error: Option<String>,
     /// The same for NATS.
     pub nats_error: Option<String>,
-    /// What those requests are for, without the names of hosts or buckets.
+    /// The kinds of those requests, without the names of hosts or buckets.
     #[serde(default)]
     pub failing_requests: Vec<String>,
     /// How often a logical shard has failed on that node since its start.

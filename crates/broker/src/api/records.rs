@@ -129,7 +129,7 @@ impl KeyRecord {
     }
 }
 
-/// What follows a topic's record once it is [joined](join_amendments).
+/// An amendment or an override that is [appended](join_amendments) to a topic's record.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Addition {

@@ -36,7 +36,7 @@ impl KeyChange {
     }
 }
 
-/// What differs for one key from the limits of its pool.
+/// The settings of one key that override the limits of its pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct KeyOverride {

@@ -49,7 +49,6 @@ use pelton_storage::{CursorState, Log, Position, TopicSlot};
 
 use self::compaction::Compacted;
 use self::continuous::Compactor;
-
 use self::cursor::pages::Estimates;
 use self::deliveries::{ALL, Deliveries, Exit};
 use self::dispatch::backpressure::Backpressure;

@@ -57,7 +57,7 @@ impl<'a> Letters<'a> {
     }
 }
 
-/// What becomes of dead letters.
+/// Whether dead letters are returned or discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fate {
     /// They are appended to their source, and then acked.

@@ -115,8 +115,7 @@ impl Content {
     }
 }
 
-/// Returns up to `count` of the `jobs` of each subscription of an unpartitioned topic, or of `only` one.
-/// With `from`, it leaves out earlier entries.
+/// Returns the messages that `query` selects in each subscription of an unpartitioned topic, or in `only` one.
 ///
 /// # Errors
 /// Fails if the topic or the subscription does not exist, or a read fails.

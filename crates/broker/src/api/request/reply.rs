@@ -122,7 +122,7 @@ pub struct BacklogCount {
     pub has_more: bool,
 }
 
-/// What an unacked entry waits for.
+/// The delivery state of an unacked entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EntryState {
@@ -161,7 +161,7 @@ impl EntryState {
 /// Where an unacked entry is on its way through a subscription.
 #[derive(Debug)]
 pub struct EntryStatus {
-    /// What it waits for.
+    /// Its delivery state.
     pub state: EntryState,
     /// When a worker of a pool started it, if it is running.
     pub started_unix_ms: Option<u64>,

@@ -228,7 +228,7 @@ fn call_server(admin: &Admin, request: &Request) -> Result<String, CliError> {
                 Past::Since(unix_ms) => (format!("/{unix_ms}"), String::new()),
             };
             post(
-                &format!("{}/rewind{time}", subscription_path(topic, subscription)?),
+                &route_of(topic, subscription, &format!("rewind{time}"))?,
                 &body,
             )?
         }

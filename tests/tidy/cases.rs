@@ -1,8 +1,8 @@
-//! Checks that every case in `docs/internals/CASES.md` has a test.
+//! Checks that every case in `tests/CASES.md` has a test.
 
 use crate::{expect_none, read, root, sources};
 
-const TABLE: &str = "docs/internals/CASES.md";
+const TABLE: &str = "tests/CASES.md";
 
 /// Returns each case id with the folders that must test it.
 fn rows() -> Vec<(String, Vec<String>)> {
@@ -49,10 +49,7 @@ fn every_case_has_the_tests_that_its_row_names() {
             }
         }
     }
-    expect_none(
-        &findings,
-        "docs/internals/CASES.md refers to missing tests:",
-    );
+    expect_none(&findings, "tests/CASES.md refers to missing tests:");
 }
 
 #[test]

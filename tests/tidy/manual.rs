@@ -11,7 +11,14 @@ const BLOCKS: &str = "crates/pelton/tests/manual/blocks.rs";
 /// Its blocks form one program, which is compiled as an example instead.
 const TUTORIAL: &str = "docs/embedding/TUTORIAL.md";
 
-/// Returns the Markdown files of the root and of the manual, sorted by path.
+/// Pages that stand beside the code that they describe.
+const BESIDE_CODE: [&str; 3] = [
+    "crates/load/src/flow/tests/README.md",
+    "examples/gateway/README.md",
+    "tests/CASES.md",
+];
+
+/// Returns the Markdown files of the root, of the manual and of [`BESIDE_CODE`], sorted by path.
 fn pages() -> Vec<Source> {
     let list = |folder: &Path| {
         let entries = fs::read_dir(folder).expect("the folder is readable");
@@ -21,6 +28,7 @@ fn pages() -> Vec<Source> {
     let mut pages: Vec<_> = manual
         .flat_map(|it| if it.is_dir() { list(&it) } else { vec![it] })
         .chain(list(root()))
+        .chain(BESIDE_CODE.map(|it| root().join(it)))
         .filter(|path| path.extension().is_some_and(|it| it == "md"))
         .map(read)
         .collect();
@@ -131,24 +139,20 @@ fn embedders_meet_no_rule_about_serving() {
     let mut findings = Vec::new();
     for Source { path, text } in pages() {
         let text = match path.rsplit_once('/') {
-            // These are the example's own TCP connections.
-            Some((_, "GATEWAY.md")) => text.replace("connection", ""),
-            // Its other sections list all formats, and point to the steps for servers.
-            Some((_, "UPGRADING.md")) => text
-                .split("\n## ")
-                .find(|it| it.starts_with("For every user"))
-                .expect("it has that section")
-                .to_owned(),
             // Someone on call needs one page, whether the engine is embedded or a server.
             Some((_, "TROUBLESHOOTING.md")) => continue,
-            Some(("docs/embedding" | "docs/reference", _)) => text,
+            Some(("docs/embedding" | "docs/reference", _)) => {
+                let sections = text.split("\n## ");
+                Vec::from_iter(sections.filter(|it| !it.starts_with("On a server\n"))).join("\n")
+            }
             _ => continue,
         };
         for line in lines_about_serving(&text) {
             findings.push(format!("{path}: {line}"));
         }
     }
-    expect_none(&findings, "move to docs/serving, and leave one link:");
+    let rule = "move to the page's section \"On a server\" or to docs/serving, and leave one link:";
+    expect_none(&findings, rule);
 }
 
 #[test]

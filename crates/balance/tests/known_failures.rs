@@ -1,4 +1,4 @@
-//! Known balancer failures, including those in `docs/internals/CASES.md` and apache/pulsar#18173.
+//! Known balancer failures, including those in `tests/CASES.md` and apache/pulsar#18173.
 
 use pelton_balance::{
     AvgParams, Move, Outcome, PairFillParams, Policy, Report, Round, ShardId, State, Strategy,

@@ -1,6 +1,6 @@
 //! An order gateway: TCP clients and three exactly-once stages in one mio loop.
 //!
-//! It needs no shutdown, because it can be killed at any time. `docs/embedding/GATEWAY.md` has the protocol.
+//! It needs no shutdown, because it can be killed at any time. `examples/gateway/README.md` has the protocol.
 //!
 //! Usage: `order-gateway [DIR [PORT [SEGMENT_BYTES]]]`
 #![forbid(unsafe_code)]

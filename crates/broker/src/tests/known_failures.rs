@@ -1,4 +1,4 @@
-//! Cases from `docs/internals/CASES.md` that the other modules cover only in part.
+//! Cases from `tests/CASES.md` that the other modules cover only in part.
 
 use pelton_storage::{Durability, Position};
 

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-const DOCS: &str = include_str!("../../../../docs/internals/FLOW.md");
+const DOCS: &str = include_str!("../../../load/src/flow/tests/README.md");
 
 /// Returns the cells of a table row, except the one that only a scene's first row has.
 fn cells(line: &str) -> Option<Vec<&str>> {
@@ -35,7 +35,7 @@ fn deterministic_scenes_pass_and_match_the_docs() {
         for line in table.lines().filter_map(cells).skip(2) {
             assert!(
                 docs.contains(&line),
-                "docs/internals/FLOW.md does not have {line:?}"
+                "crates/load/src/flow/tests/README.md does not have {line:?}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! Known failure modes of connections, named after the case ids in `docs/internals/CASES.md`.
+//! Known failure modes of connections, named after the case ids in `tests/CASES.md`.
 
 use std::time::Instant;
 

@@ -183,12 +183,8 @@ fn a_dead_letter_topic_neither_feeds_itself_nor_has_partitions() {
 
 /// Returns the defaults in the manual's policy tables, in the form of `policies?applied=true`.
 fn documented_defaults() -> Value {
-    let pages = concat!(
-        include_str!("../../../../docs/reference/POLICIES.md"),
-        "\n",
-        include_str!("../../../../docs/serving/SERVER_POLICIES.md"),
-    );
-    let tables = pages.split("| Policy | Default | Meaning |\n").skip(1);
+    let page = include_str!("../../../../docs/reference/POLICIES.md");
+    let tables = page.split("| Policy | Default | Meaning |\n").skip(1);
     let rows = tables.flat_map(|table| table.lines().skip(1).take_while(|row| !row.is_empty()));
     let mut defaults = json!({});
     for row in rows {
@@ -217,7 +213,7 @@ fn the_manual_has_every_policy_with_its_default() {
             assert_eq!(
                 documented.get(name),
                 actual.get(name),
-                "{name} in docs/reference/POLICIES.md or docs/serving/SERVER_POLICIES.md"
+                "{name} in docs/reference/POLICIES.md"
             );
         }
     }

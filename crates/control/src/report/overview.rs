@@ -1,7 +1,7 @@
 //! The data of `pelton top` and of the status page.
 #![expect(
     missing_docs,
-    reason = "docs/serving/MONITORING.md describes the fields"
+    reason = "docs/reference/METRICS.md describes the fields"
 )]
 
 use std::collections::BTreeMap;

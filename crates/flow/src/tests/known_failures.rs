@@ -1,4 +1,4 @@
-//! Rate limit failures from `docs/internals/CASES.md`, and examples with exact delivery times.
+//! Rate limit failures from `tests/CASES.md`, and examples with exact delivery times.
 
 use super::world::*;
 use crate::*;

@@ -513,7 +513,7 @@ let server = pelton::server::Server::builder()
     .start(&engine)?;
 }
 
-("docs/serving/SHARED_TOPICS.md", 1) => {
+("docs/serving/SERVING.md", 1) => {
 match consumer.recv_message() {
     Ok(message) => process(message),
     // To the dead-letter topic. `ack_position` discards it instead.

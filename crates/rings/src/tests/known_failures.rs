@@ -1,4 +1,4 @@
-//! Regression tests for the ring failures in `docs/internals/CASES.md`, named after their case ids.
+//! Regression tests for the ring failures in `tests/CASES.md`, named after their case ids.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -1,4 +1,4 @@
-//! Runs the gateway's binary, and speaks to it as `docs/embedding/GATEWAY.md` describes.
+//! Runs the gateway's binary, and speaks to it as `examples/gateway/README.md` describes.
 #![expect(clippy::disallowed_types, reason = "the tests are blocking clients")]
 
 mod clients;

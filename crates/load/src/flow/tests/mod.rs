@@ -1,4 +1,4 @@
-//! The scenes that `pelton bench flow` does not show. `docs/internals/FLOW.md` lists their figures.
+//! The scenes that `pelton bench flow` does not show. The README in this folder lists their figures.
 
 mod bottleneck;
 mod collector;
@@ -15,7 +15,7 @@ use super::Figure;
 use super::table::row;
 use crate::error::LoadError;
 
-const DOCS: &str = include_str!("../../../../../docs/internals/FLOW.md");
+const DOCS: &str = include_str!("README.md");
 
 fn assert_hold(figures: &[Figure]) {
     assert!(!figures.is_empty());
@@ -29,7 +29,7 @@ fn check(scene: &str, figures: Result<Vec<Figure>, LoadError>) {
     for (index, figure) in figures.iter().enumerate() {
         let cells = row(if index == 0 { scene } else { "" }, figure);
         let line = format!("| {} |", cells.join(" | "));
-        assert!(DOCS.contains(&line), "FLOW.md does not have {line}");
+        assert!(DOCS.contains(&line), "the README does not have {line}");
     }
 }
 

@@ -19,9 +19,9 @@
 
 // The version of this header. pelton_version() returns that of the library, which may be later.
 #define PELTON_VERSION_MAJOR 0
-#define PELTON_VERSION_MINOR 7
+#define PELTON_VERSION_MINOR 8
 #define PELTON_VERSION_PATCH 0
-#define PELTON_VERSION_STRING "0.7.0"
+#define PELTON_VERSION_STRING "0.8.0"
 
 // A timeout that never ends.
 #define PELTON_FOREVER UINT64_MAX

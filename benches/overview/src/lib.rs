@@ -7,8 +7,8 @@
 //! `topics` and `peers` open queues, and `measures` runs the same loops on either. To add a scene,
 //! pair two queues under a [`Measure`] and add it to `list`.
 //!
-//! The other modules present rows. `table` prints scenes, and `summary` fits a few of them on one
-//! screen below the lines of `mechanisms`. `benches/peers` builds further rows from the public items.
+//! The other modules present rows. `table` prints scenes, and `summary` prints the rows of `floor`
+//! below the lines of `mechanisms`. `benches/peers` builds further rows from the public items.
 #![forbid(unsafe_code)]
 
 mod backlog;
@@ -17,7 +17,9 @@ mod checks;
 mod durable;
 mod error;
 mod features;
+mod floor;
 mod headline;
+mod host;
 mod keyed;
 mod list;
 mod measures;
@@ -33,7 +35,6 @@ pub mod recipe;
 mod row;
 mod runner;
 mod scene;
-mod screen;
 mod sending;
 mod setup;
 mod sizes;
@@ -46,6 +47,7 @@ mod work;
 pub use callback::{Callback, Called, callback};
 pub use checks::{Check, InOrder, OnceEach, Record, is_end_marker, message};
 pub use error::RunError;
+pub use host::host;
 pub use list::scenes;
 pub use measures::{Ends, Measure, Outcome, ends, paced, stream};
 pub use pace::{Arrivals, Pace};
@@ -58,7 +60,6 @@ pub use queue::{Padded, Queue, Receivers, Sender, Task, beside};
 pub use row::{CPU, CpuMeter, PERCENTILES, RATE, Reading, Round, Row, STREAM_CPU};
 pub use runner::{Measured, Plan, measure, verdict};
 pub use scene::{Scene, select};
-pub use screen::host;
 pub use sending::Length;
 pub use setup::{Setup, watched};
 pub use summary::summary;

@@ -21,18 +21,18 @@ const WAKE: Measure = Measure::paced(1_000, 200);
 const PACED: Measure = Measure::paced(100_000, 200);
 
 /// Returns the scenes, in the order of the table. Without the feature `all-scenes`, these are only
-/// the groups `parked` and `spinning`, and the streams of the summary.
+/// the groups `parked` and `spinning`.
 #[must_use]
 pub fn scenes() -> Vec<Scene> {
     let mut scenes = Vec::from(headline::scenes());
-    scenes.extend(summary_streams());
     if cfg!(feature = "all-scenes") {
+        scenes.extend(basic_streams());
         scenes.extend(others());
     }
     scenes
 }
 
-fn summary_streams() -> [Scene; 4] {
+fn basic_streams() -> [Scene; 4] {
     let written = |setup: &Setup, like, _| peers::written(like, setup.dir()?);
     let synced = |setup: &Setup, like, receivers| peers::synced(like, setup.dir()?, receivers);
     [

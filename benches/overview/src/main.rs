@@ -1,4 +1,4 @@
-//! Shows the mechanisms of dispatch and measures the headline scenes, or runs named scenes.
+//! Shows the mechanisms of dispatch and compares topics with the floor, or runs named scenes.
 //!
 //! It needs little besides the library, so it builds much sooner than the `pelton` binary. Like most
 //! programs, it uses the system's allocator, where the binary has mimalloc.

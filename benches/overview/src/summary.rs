@@ -1,42 +1,68 @@
-//! The mechanisms of dispatch and short rounds of the headline scenes, on one screen.
+//! The output of the README's first command: the mechanisms of dispatch, and a table.
+//!
+//! The table has the groups and the main rows of the README's, which `benches/peers/publish` names.
 
 use std::sync::atomic::Ordering;
 
+use pelton::Durability;
+
 use crate::error::RunError;
-use crate::row::{CPU, RATE};
-use crate::runner::Plan;
-use crate::screen::{self, RANGES, host};
+use crate::floor::{self, Load};
+use crate::host::host;
+use crate::row::{CPU, RATE, Round, Row};
+use crate::runner::{Measured, Plan, measure, verdict};
 use crate::setup::Setup;
 use crate::watch::Watch;
-use crate::{mechanisms, scenes};
-use pelton_measure::WorkDir;
-use pelton_measure::style::{DIM, GREEN, PLAIN};
+use crate::{Figure, mechanisms};
+use pelton_measure::style::{BOLD, DIM, GREEN, PLAIN};
+use pelton_measure::{Table, WorkDir};
 
-/// The rows of the table: the scene of the waits, that of the rate, and the label of their peer.
-const ROWS: [(&str, Option<&str>, &str); 5] = [
-    ("parked.memory", Some("plain.stream"), "channel"),
-    ("parked.written", Some("written.stream"), "written file"),
-    ("parked.synced", Some("synced.stream"), "group commit"),
-    ("parked.recipe", Some("pool.recipe"), "channel"),
-    ("spinning.memory", None, "channel"),
+/// Runs a round of the queue of one column.
+type Side = fn(&Setup, Durability, Load) -> crate::Result<Round>;
+
+/// The title of a row, and the name of its reading.
+type Line = (&'static str, &'static str);
+
+const WAITS: &[Line] = &[
+    ("p50 wait", "p50"),
+    ("p99 wait", "p99"),
+    ("CPU time for a job", CPU),
+];
+const STREAM: &[Line] = &[("Stream, msg/s", RATE)];
+
+const BOTH: &[Side] = &[floor::topic, floor::hand_written];
+
+/// The title of each group, its durability, its columns and its rows for [`Load::Jobs`].
+const GROUPS: [(&str, Durability, &[Side], &[Line]); 4] = [
+    ("In memory", Durability::Memory, BOTH, WAITS),
+    // The CPU time is that of a whole CPU.
+    (
+        "In memory, spinning",
+        Durability::Memory,
+        &[floor::spinning_topic],
+        WAITS.split_at(2).0,
+    ),
+    ("Written", Durability::Written, BOTH, WAITS),
+    ("Synced", Durability::Synced, BOTH, WAITS),
 ];
 
 const LEGEND: &str = "\
-Jobs of 128 B and 5 us come at random, 10,000 a second. The stream has no work.";
+Lower times and higher rates are better. Cells: median (range) of three rounds.
+A wait lasts from the send until a job starts, at 2,000 random arrivals a
+second, with 128 B and 5 us of work each. Durable waits are timed with store.
+A stream sends 128 B at full speed. A spinning receiver uses a whole CPU.
+Written survives kill -9, and Synced a power cut. The floor is minimal code
+without acks or checksums: a channel, after pwrite and, if synced, fdatasync.
+Straight after a build, every p99 can be far higher than usual, so run it twice.";
 
-/// Measures the scenes in the current directory, and renders them in 80 columns with ANSI colours.
-/// If the run is stopped, the remaining scenes are left out.
+/// Measures in the current directory, and renders the results in 80 columns with ANSI colours.
+/// If the run is stopped, the remaining rows are left out.
 ///
 /// # Errors
-/// If a scene cannot be run, or loses, repeats or reorders a message.
+/// If a scene cannot be run, or loses or repeats a message.
 pub fn summary(watch: &Watch<'_>) -> Result<String, RunError> {
     // A run that cannot have a directory fails before it has begun.
     WorkDir::new(None)?;
-    let plan = Plan {
-        rounds: 3,
-        scale: 0.25,
-        ..Plan::default()
-    };
     let mut lines = String::new();
     for show in mechanisms::ALL {
         if !watch.stop.load(Ordering::Relaxed) {
@@ -44,36 +70,51 @@ pub fn summary(watch: &Watch<'_>) -> Result<String, RunError> {
                 .map_err(|it| RunError::Failed(it.to_string()))?;
         }
     }
-    let mut table = screen::table([">p50 wait ", ">p99 wait ", ">CPU for a job ", ">msg/s "]);
-    let mut heading = String::new();
-    let scenes = scenes();
-    let measure = |name: &str| {
-        let scene = scenes.iter().find(|it| it.name() == name);
-        scene.expect("every build has it").measure(&plan, watch)
+    let verdict = format!("verdict: {GREEN}nothing lost or duplicated{PLAIN}");
+    let (table, host) = (table(watch)?, host());
+    Ok(format!("{lines}\n{table}\n{LEGEND}\n{host}\n{verdict}\n"))
+}
+
+fn table(watch: &Watch<'_>) -> Result<String, RunError> {
+    // A shorter round would have fewer than the 1,000 jobs that a p99 needs.
+    let plan = Plan {
+        rounds: 3,
+        scale: 0.25,
+        ..Plan::default()
     };
-    for (jobs, stream, peer) in ROWS {
-        let (wait, topic) = jobs.split_once('.').expect("it is in a group");
-        let [ours, theirs] = measure(jobs)?;
-        if theirs.rounds.is_empty() {
-            break;
+    let mut table = Table::new(["", " Pelton", "Hand-written floor"]).header_style(DIM);
+    for (group, durability, sides, waits) in GROUPS {
+        for (load, figure, lines) in [
+            (Load::Jobs, Figure::LatencyNs, waits),
+            (Load::Stream, Figure::MessagesPerSecond, STREAM),
+        ] {
+            let rows = sides.iter().zip(["Pelton", "the floor"]);
+            let rows = Vec::from_iter(rows.map(|(side, name)| {
+                let name = format!("{name} in the group {group:?}");
+                Row::new(name, move |setup| side(setup, durability, load))
+            }));
+            let measured = measure(&rows, &plan, watch);
+            verdict(&measured)?;
+            if watch.stop.load(Ordering::Relaxed) {
+                return Ok(table.text());
+            }
+            if load == Load::Jobs {
+                table.note(format!("{BOLD}{group}{PLAIN}"));
+            }
+            for (title, what) in lines {
+                let [ours, theirs] =
+                    [0, 1].map(|it| cell(measured.get(it), what, figure).unwrap_or_default());
+                table.row([format!("  {title}"), ours, theirs]);
+            }
         }
-        let stream = stream.map(measure).transpose()?;
-        if heading != wait {
-            table.note(format!("{DIM}With {wait} receivers{PLAIN}"));
-            heading = wait.to_owned();
-        }
-        let [p50, p99, cpu] = ["p50", "p99", CPU].map(|what| ours.against(&theirs, what));
-        let rate = stream.and_then(|[ours, theirs]| ours.against(&theirs, RATE));
-        let figures = [p50, p99, cpu, rate];
-        screen::add_pair(
-            &mut table,
-            [topic, peer],
-            figures.each_ref().map(Option::as_ref),
-        );
     }
-    let verdict = format!("verdict: {GREEN}nothing lost, duplicated or out of order{PLAIN}");
-    let (table, host) = (table.text(), host());
-    Ok(format!(
-        "{lines}\n{table}{LEGEND}\n{RANGES}\n{host}\n{verdict}\n"
-    ))
+    Ok(table.text())
+}
+
+/// Formats a median and its range. The row's title has the unit of a rate.
+fn cell(side: Option<&Measured>, what: &str, figure: Figure) -> Option<String> {
+    let spread = side?.spread(what)?;
+    let median = figure.show(spread.median);
+    let median = median.trim_end_matches("msg/s").trim_end();
+    Some(format!("{median:>7} ({})", figure.range(spread)))
 }

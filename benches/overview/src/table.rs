@@ -6,10 +6,10 @@
 use std::io::Write;
 
 use crate::error::RunError;
+use crate::host::host;
 use crate::row::Reading;
 use crate::runner::{Measured, Plan};
 use crate::scene::Scene;
-use crate::screen::host;
 use crate::watch::Watch;
 use pelton_measure::WorkDir;
 use pelton_measure::units;

@@ -28,29 +28,40 @@ fn run_in(dir: &Path, args: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-fn it_prints_one_screen_and_leaves_no_files() {
+fn it_prints_the_groups_and_rows_of_the_readme_and_leaves_no_files() {
     let (code, text) = run("");
     assert_eq!(code, Some(0), "{text}");
-    for topic in ["memory", "written", "synced", "recipe"] {
-        assert!(text.contains(&format!("\nPelton, {topic}")), "{text}");
+    let (mechanisms, table) = text.split_once("Hand-written floor\n").expect(&text);
+    let (table, legend) = table.split_once("\n\n").expect(&text);
+    // The title of each line, and its number of figures.
+    let lines = table.lines().map(|line| {
+        let title = line.trim().split("  ").next().unwrap();
+        (title, line.matches('(').count())
+    });
+    let rows = [
+        "p50 wait",
+        "p99 wait",
+        "CPU time for a job",
+        "Stream, msg/s",
+    ];
+    let mut expected = Vec::new();
+    for group in ["In memory", "In memory, spinning", "Written", "Synced"] {
+        expected.push((group, 0));
+        if group.ends_with("spinning") {
+            expected.extend([rows[0], rows[1], rows[3]].map(|it| (it, 1)));
+        } else {
+            expected.extend(rows.map(|it| (it, 2)));
+        }
     }
-    let rows = text
-        .lines()
-        .filter(|it| it.starts_with("Pelton, ") || it.starts_with("  "));
-    let has_times = |line: &&str| {
-        [" ns", " us", " ms", " s"]
-            .map(|it| line.matches(it).count())
-            .iter()
-            .sum::<usize>()
-            >= 3
-    };
-    let measured = rows.skip(1).filter(has_times).count();
-    assert_eq!(measured, 10, "{text}");
+    assert_eq!(Vec::from_iter(lines), expected, "{text}");
+    for explained in ["are better", "A wait ", "A stream ", "The floor "] {
+        assert!(legend.contains(explained), "{text}");
+    }
     assert!(text.contains("\nHost: "), "{text}");
     assert!(text.lines().all(|it| it.len() <= 80), "{text}");
-    assert!(text.lines().count() <= 24, "{text}");
+    assert!(text.lines().count() <= 37, "{text}");
     assert!(text.contains("verdict: nothing lost"), "{text}");
-    check_mechanisms(text.split_once("p50 wait").unwrap().0);
+    check_mechanisms(mechanisms);
 }
 
 /// Returns the numbers of the line that starts with `label`.

@@ -80,7 +80,7 @@ TAIL = {
     "written+parked": "The same with `Idle::Park`",
     "synced": "Pelton, `Synced`, blocking",
 }
-# The wait after a `send` is published only for Pelton, so the floor's scenes suffice for it.
+# The wait after a `send` is published only for Pelton and the floor, so the floor's scenes suffice for it.
 DURABLE = ["sqlite.written", "fjall.written", "sqlite.synced", "fjall.synced", "okaywal.synced", "apalis.synced"]
 LOADS = ["paced_store", "store_1", "store_16", "stream"]
 ALTERNATIVES = ["floor", "flume", "tokio", "disruptor", *(f"{name}_{load}" for name in DURABLE for load in LOADS)]
@@ -104,7 +104,7 @@ def render(outputs: dict[str, str]) -> dict[str, str]:
         sys.exit(f"the results are from several hosts: {'; '.join(sorted(hosts))}")
     return {
         "host": f"Host: {hosts.pop()}",
-        "headlines": layout.headlines(outputs["alternatives"], outputs["systems"]),
+        "headlines": layout.headlines(outputs["alternatives"], outputs["systems"], outputs["backlogs"], outputs["sizes"]),
         "alternatives": layout.alternatives(outputs["alternatives"]),
         "systems": layout.systems(outputs["systems"]),
         "arrivals": layout.pairs(ARRIVALS, layout.WAITS, outputs["arrivals"]),

@@ -1,7 +1,7 @@
 """Reads the figures from the Markdown tables that run.sh prints."""
 
 from dataclasses import dataclass
-from statistics import median_low
+from typing import NamedTuple
 
 TIME_UNITS = {"ns": 1.0, "us": 1e3, "ms": 1e6, "s": 1e9}
 RATE_UNITS = {"": 1.0, "k": 1e3, "M": 1e6, "G": 1e9}
@@ -44,19 +44,8 @@ class Figure:
         # A range states a shared unit only once, but a rate below 1,000 has no unit at all.
         return Figure(Value.parse(median), lowest if lowest <= highest else Value.parse(low), highest)
 
-    @staticmethod
-    def pooled(figures: list[Figure]) -> Figure:
-        """Returns the median of the medians, and the range of all rounds."""
-        return Figure(
-            median_low(it.median for it in figures), min(it.lowest for it in figures), max(it.highest for it in figures)
-        )
-
     def is_time(self) -> bool:
         return self.median.unit in TIME_UNITS
-
-    def cost(self) -> float:
-        """Returns a number that is lower for a better median."""
-        return self.median.amount if self.is_time() else -self.median.amount
 
     def leads(self, other: Figure) -> bool:
         """Returns whether every round was better than every round of `other`."""
@@ -67,6 +56,18 @@ class Figure:
         if self.lowest == self.highest:
             return str(self.lowest)
         return f"{self.lowest.number if self.lowest.unit == self.highest.unit else self.lowest}-{self.highest}"
+
+
+class Pair(NamedTuple):
+    """The figures of one scene, in which Pelton and its peer took turns."""
+
+    pelton: Figure
+    peer: Figure
+
+    def cost(self) -> float:
+        """Returns the factor by which Pelton's median is worse than its peer's."""
+        ratio = self.pelton.median.amount / self.peer.median.amount
+        return ratio if self.pelton.is_time() else 1 / ratio
 
 
 def tables(output: str) -> list[list[Row]]:
@@ -81,10 +82,10 @@ def tables(output: str) -> list[list[Row]]:
     return found
 
 
-def scenes(output: str) -> dict[tuple[str, str], tuple[Figure, Figure]]:
+def scenes(output: str) -> dict[tuple[str, str], Pair]:
     """Returns Pelton's figure and its peer's, by the names of the scene and of the figure."""
     return {
-        (row["Scene"], row["Figure"]): (
+        (row["Scene"], row["Figure"]): Pair(
             Figure.parse(row["Pelton"], row["Pelton range"]),
             Figure.parse(row["Peer"], row["Peer range"]),
         )

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from figures import Figure, scenes, tables
+from figures import Figure, Pair, scenes, tables
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -13,12 +13,14 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([line(header), "|---|" + "--:|" * (len(header) - 1), *map(line, rows)])
 
 
-def cell(figure: Figure | None, rivals: Sequence[Figure] = (), has_range: bool = True) -> str:
-    """Formats a figure, in bold if it leads all its rivals."""
-    if figure is None:
-        return ""
-    text = f"**{figure.median}**" if rivals and all(figure.leads(it) for it in rivals) else str(figure.median)
+def marked(figure: Figure, is_bold: bool, has_range: bool) -> str:
+    text = f"**{figure.median}**" if is_bold else str(figure.median)
     return f"{text} ({figure.spread()})" if has_range else text
+
+
+def cell(figure: Figure, rival: Figure | None = None) -> str:
+    """Formats a figure with its range, in bold if it leads its rival."""
+    return marked(figure, rival is not None and figure.leads(rival), has_range=True)
 
 
 PELTON, FLOOR = "Pelton", "Hand-written"
@@ -26,22 +28,34 @@ PELTON, FLOOR = "Pelton", "Hand-written"
 
 @dataclass(frozen=True)
 class Column:
-    """The figures under one load. A queue to which the load does not apply has none."""
+    """The scenes under one load, by the label of the peer. A queue to which the load does not apply has none."""
 
-    figures: dict[str, Figure]
-    # For each other queue, the figure of Pelton in the rounds that took turns with it.
-    pelton_beside: dict[str, Figure]
+    pairs: dict[str, Pair]
 
-    def alternatives(self) -> dict[str, Figure]:
-        return {label: figure for label, figure in self.figures.items() if label not in (PELTON, FLOOR)}
+    def alternatives(self) -> dict[str, Pair]:
+        return {label: pair for label, pair in self.pairs.items() if label != FLOOR}
+
+    def best(self) -> str:
+        """Returns the alternative that did best against Pelton, or the floor if there is none.
+
+        The host's speed changes between scenes, so the peers' own figures are not compared.
+        """
+        alternatives = self.alternatives()
+        return max(alternatives, key=lambda it: alternatives[it].cost(), default=FLOOR)
+
+    def is_lost(self) -> bool:
+        """Returns whether a peer's median, even the floor's, is over 1% better than Pelton's."""
+        return any(it.cost() > 1.01 for it in self.pairs.values())
 
     def cell(self, label: str, has_range: bool = True) -> str:
-        """Compares Pelton with every alternative, and each of them with Pelton. The floor is no rival."""
+        """Pelton's figure is that of the scene of `best`. A lead is judged within each scene, and the floor is no rival."""
+        pair = self.pairs.get(self.best() if label == PELTON else label)
+        if pair is None:
+            return ""
         if label == PELTON:
-            rivals = list(self.alternatives().values())
-        else:
-            rivals = [self.pelton_beside[label]] if label in self.alternatives() else []
-        return cell(self.figures.get(label), rivals, has_range)
+            leads = [it.pelton.leads(it.peer) for it in self.alternatives().values()]
+            return marked(pair.pelton, bool(leads) and all(leads), has_range)
+        return marked(pair.peer, label != FLOOR and pair.peer.leads(pair.pelton), has_range)
 
 
 @dataclass(frozen=True)
@@ -60,18 +74,15 @@ class Group:
         loads = {title: (paced, figure) for title, figure in WAITS.items()} | RATES
         return {title: self.column(output, *load) for title, load in loads.items()}
 
-    def after_send(self, output: str) -> list[Figure]:
-        """Returns Pelton's waits after a `send`, if that differs from the load of the other rows."""
+    def after_send(self, output: str) -> list[Column]:
+        """Returns the waits after a `send`, if that differs from the load of the other rows."""
         columns = [self.column(output, "paced", figure) for figure in WAITS.values() if self.infix]
-        return [it.figures[PELTON] for it in columns if it.figures]
+        return [it for it in columns if it.pairs]
 
     def column(self, output: str, load: str, figure: str) -> Column:
         measured = scenes(output)
         keys = {label: (f"{name}.{self.infix}{load}", figure) for name, label in self.libraries.items()}
-        pairs = {label: measured[key] for label, key in keys.items() if key in measured}
-        beside = {label: it[0] for label, it in pairs.items()}
-        pelton = {PELTON: Figure.pooled(list(beside.values()))} if pairs else {}
-        return Column(pelton | {label: it[1] for label, it in pairs.items()}, beside)
+        return Column({label: measured[key] for label, key in keys.items() if key in measured})
 
 
 MEMORY = Group("In memory", "", {"flume": "flume", "tokio": "tokio mpsc", "floor": FLOOR})
@@ -80,12 +91,25 @@ WRITTEN = Group("`Written`", "written_", {"sqlite": "SQLite", "fjall": "fjall", 
 SYNCED = Group("`Synced`", "synced_", {"sqlite": "SQLite", "fjall": "fjall", "okaywal": "okaywal", "floor": FLOOR})
 WORKER = Group("`Synced`, with a worker that retries", "synced_", {"apalis": "apalis"})
 
-# The title of each column, with its figure, or its load and its figure.
+# The title of each column, with its figure, or its load and its figure. benches/overview prints the same titles.
 WAITS = {"p50 wait": "p50", "p99 wait": "p99", "CPU time for a job": "CPU each"}
 RATES = {
     "1 thread in `store`, msg/s": ("store_1", "rate"),
     "16 threads in `store`, msg/s": ("store_16", "rate"),
     "Stream, msg/s": ("stream", "rate"),
+}
+
+# Further rows of the README, by the title of their group, with their scenes. Their only peer is the floor.
+FLOOR_ROWS = {
+    MEMORY.title: {f"{kib} KiB stream, msg/s": f"sizes.memory_{kib}k" for kib in (1, 16, 256)},
+    SYNCED.title: {f"{kib} KiB stream, msg/s": f"sizes.synced_{kib}k" for kib in (1, 16, 256)}
+    | {"1 KiB backlog, msg/s": "backlog.drain", "Keyed backlog, msg/s": "backlog.keyed"},
+}
+# The rows that say least. The README has them only if Pelton loses them.
+MINOR_ROWS = {
+    (SPINNING.title, "CPU time for a job"),
+    (WRITTEN.title, "16 threads in `store`, msg/s"),
+    *((group.title, f"{kib} KiB stream, msg/s") for group in (MEMORY, SYNCED) for kib in (1, 16)),
 }
 
 
@@ -97,7 +121,7 @@ def alternatives(output: str) -> str:
         for label in (PELTON, *group.libraries.values()):
             rows.append([label, *(it.cell(label) for it in columns)])
         if waits := group.after_send(output):
-            rows.append(["Pelton, with `send`", *map(cell, waits)])
+            rows.append(["Pelton, with `send`", *(it.cell(PELTON) for it in waits)])
     return table(["Queue", *WAITS, *RATES], rows)
 
 
@@ -108,22 +132,30 @@ def servers_column(output: str, name: str) -> Column:
     pairs = zip(medians[first:], ranges[first:], strict=True)
     column = {median[""]: Figure.parse(median[name], spread[name]) for median, spread in pairs}
     figures = {FLOOR if "no server" in label else label: figure for label, figure in column.items()}
-    return Column(figures, dict.fromkeys(figures, figures[PELTON]))
+    pelton = figures.pop(PELTON)
+    return Column({label: Pair(pelton, figure) for label, figure in figures.items()})
 
 
-def headlines(embedded: str, systems: str) -> str:
+def headlines(embedded: str, systems: str, backlogs: str, sizes: str) -> str:
+    """Returns the README's table. Each row has Pelton and its best alternative from one scene."""
+
     def row(title: str, column: Column) -> list[str]:
-        alternatives = column.alternatives()
-        best = min(alternatives, key=lambda it: alternatives[it].cost())
+        best = column.best()
         ours, theirs, floor = (column.cell(it, has_range=False) for it in (PELTON, best, FLOOR))
-        return [title, ours, f"{best}: {theirs}", floor]
+        return [title, ours, "" if best == FLOOR else f"{best}: {theirs}", floor]
 
+    beside_floor = scenes(backlogs) | scenes(sizes)
     rows = []
     for group in (MEMORY, SPINNING, WRITTEN, SYNCED):
         columns = group.columns(embedded)
-        rows += [[f"*{group.title}*"], *(row(title, it) for title, it in columns.items() if it.figures)]
         if waits := group.after_send(embedded):
-            rows.append(["p50 wait with `send`", cell(waits[0], has_range=False)])
+            columns["p50 wait with `send`"] = waits[0]
+        for title, scene in FLOOR_ROWS.get(group.title, {}).items():
+            columns[title] = Column({FLOOR: beside_floor[scene, "rate"]})
+        rows.append([f"*{group.title}*"])
+        for title, column in columns.items():
+            if column.pairs and (column.is_lost() or (group.title, title) not in MINOR_ROWS):
+                rows.append(row(title, column))
     rows.append(["*As a server, synced*"])
     for title, name in (("p50 receipt", "Idle: p50"), ("p99 receipt", "p99"), ("Stream, msg/s", "msg/s")):
         rows.append(row(title, servers_column(systems, name)))
@@ -147,8 +179,8 @@ def pairs(labels: dict[str, tuple[str, str]], columns: dict[str, str], output: s
     rows = []
     for scene, (ours, theirs) in labels.items():
         found = [measured.get((scene, figure)) for figure in columns.values()]
-        rows.append([ours, *(cell(it[0], [it[1]]) if it else "" for it in found)])
-        rows.append([theirs, *(cell(it[1], [it[0]]) if it else "" for it in found)])
+        rows.append([ours, *(cell(it.pelton, it.peer) if it else "" for it in found)])
+        rows.append([theirs, *(cell(it.peer, it.pelton) if it else "" for it in found)])
     return table(["Queue", *columns], rows)
 
 
@@ -157,7 +189,7 @@ def streams(labels: dict[str, str], output: str) -> str:
     rows = []
     for scene, label in labels.items():
         figures = [measured[scene, "rate"], measured[scene, "CPU each"]]
-        rows.append([label, *(it for ours, theirs in figures for it in (cell(ours, [theirs]), cell(theirs, [ours])))])
+        rows.append([label, *(it for ours, theirs in figures for it in (cell(ours, theirs), cell(theirs, ours)))])
     return table(["Messages a second", "Pelton", "Peer", "Pelton's CPU time for each", "The peer's"], rows)
 
 

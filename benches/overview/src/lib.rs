@@ -7,7 +7,7 @@
 //! `topics` and `peers` open queues, and `measures` runs the same loops on either. To add a scene,
 //! pair two queues under a [`Measure`] and add it to `list`.
 //!
-//! The other modules present rows. `table` prints scenes, and `summary` prints the rows of `floor`
+//! The other modules present rows. `table` prints scenes, and `summary` prints the rows of `jobs`
 //! below the lines of `mechanisms`. `benches/peers` builds further rows from the public items.
 #![forbid(unsafe_code)]
 
@@ -17,9 +17,9 @@ mod checks;
 mod durable;
 mod error;
 mod features;
-mod floor;
 mod headline;
 mod host;
+pub mod jobs;
 mod keyed;
 mod list;
 mod measures;

@@ -7,18 +7,15 @@ use std::sync::atomic::Ordering;
 use pelton::Durability;
 
 use crate::error::RunError;
-use crate::floor::{self, Load};
 use crate::host::host;
-use crate::row::{CPU, RATE, Round, Row};
+use crate::jobs::{self, Side, Trial, floor, topic};
+use crate::row::{CPU, RATE, Row};
 use crate::runner::{Measured, Plan, measure, verdict};
 use crate::setup::Setup;
 use crate::watch::Watch;
 use crate::{Figure, mechanisms};
 use pelton_measure::style::{BOLD, DIM, GREEN, PLAIN};
 use pelton_measure::{Table, WorkDir};
-
-/// Runs a round of the queue of one column.
-type Side = fn(&Setup, Durability, Load) -> crate::Result<Round>;
 
 /// The title of a row, and the name of its reading.
 type Line = (&'static str, &'static str);
@@ -30,16 +27,16 @@ const WAITS: &[Line] = &[
 ];
 const STREAM: &[Line] = &[("Stream, msg/s", RATE)];
 
-const BOTH: &[Side] = &[floor::topic, floor::hand_written];
+const BOTH: &[Side] = &[topic::consumer, floor::run];
 
-/// The title of each group, its durability, its columns and its rows for [`Load::Jobs`].
+/// The title of each group, its durability, its columns and its rows of waits.
 const GROUPS: [(&str, Durability, &[Side], &[Line]); 4] = [
     ("In memory", Durability::Memory, BOTH, WAITS),
     // The CPU time is that of a whole CPU.
     (
         "In memory, spinning",
         Durability::Memory,
-        &[floor::spinning_topic],
+        &[topic::spinning],
         WAITS.split_at(2).0,
     ),
     ("Written", Durability::Written, BOTH, WAITS),
@@ -84,21 +81,31 @@ fn table(watch: &Watch<'_>) -> Result<String, RunError> {
     };
     let mut table = Table::new(["", " Pelton", "Hand-written floor"]).header_style(DIM);
     for (group, durability, sides, waits) in GROUPS {
+        let paced = match durability.is_stored() {
+            true => jobs::PACED_STORE,
+            false => jobs::PACED,
+        };
         for (load, figure, lines) in [
-            (Load::Jobs, Figure::LatencyNs, waits),
-            (Load::Stream, Figure::MessagesPerSecond, STREAM),
+            (paced, Figure::LatencyNs, waits),
+            (jobs::STREAM, Figure::MessagesPerSecond, STREAM),
         ] {
             let rows = sides.iter().zip(["Pelton", "the floor"]);
             let rows = Vec::from_iter(rows.map(|(side, name)| {
                 let name = format!("{name} in the group {group:?}");
-                Row::new(name, move |setup| side(setup, durability, load))
+                Row::new(name, move |setup| {
+                    side(&Trial {
+                        setup,
+                        durability,
+                        load,
+                    })
+                })
             }));
             let measured = measure(&rows, &plan, watch);
             verdict(&measured)?;
             if watch.stop.load(Ordering::Relaxed) {
                 return Ok(table.text());
             }
-            if load == Load::Jobs {
+            if lines == waits {
                 table.note(format!("{BOLD}{group}{PLAIN}"));
             }
             for (title, what) in lines {

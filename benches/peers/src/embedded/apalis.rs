@@ -12,7 +12,7 @@ use pelton_overview::{Callback, Result, Round, callback, is_end_marker};
 use sqlx::SqlitePool;
 use tokio::runtime::Runtime;
 
-use super::batch::Group;
+use super::batch::{Group, run_commits};
 use super::{Job, Trial, check_empty, sqlite};
 
 /// The most jobs in one push or fetch. So many already take far longer than a sync.
@@ -124,7 +124,7 @@ pub fn run(trial: &Trial<'_>) -> Result<Round> {
         let stored = group.store(jobs, push);
         stored.inspect_err(|_| *handler.callback() = None)
     };
-    let round = trial.run_commits(BATCH, commit, called);
+    let round = run_commits(trial, BATCH, commit, called);
 
     // If the worker has already stopped, its result says why.
     let _ = stop.send(());

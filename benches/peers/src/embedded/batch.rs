@@ -3,13 +3,22 @@
 use std::mem;
 use std::sync::{Condvar, Mutex};
 
-use pelton_overview::{Result, Sender};
+use pelton_overview::{Called, Result, Round, Sender};
 
-use super::{BYTES, Job};
+use super::{BYTES, Job, Trial};
 
-/// The most jobs in one transaction of a stream. Pelton groups its sends itself, so with a small
-/// number, a scene would only count the syncs of the alternative.
-pub const TRANSACTION_JOBS: usize = 4_096;
+/// Runs the trial on a queue whose `commit` returns once up to `jobs_max` jobs are stored.
+pub fn run_commits(
+    trial: &Trial<'_>,
+    jobs_max: usize,
+    commit: impl FnMut(&[Job]) -> Result<()> + Clone + Send,
+    called: Called,
+) -> Result<Round> {
+    trial.run(
+        Batches::new(trial.jobs_per_commit(jobs_max), commit),
+        called,
+    )
+}
 
 /// A sender that commits all jobs which are due in one call.
 #[derive(Clone)]

@@ -8,57 +8,21 @@ mod apalis;
 mod batch;
 mod channels;
 mod fjall;
-mod floor;
 mod okaywal;
 mod sqlite;
 mod table;
-mod topic;
-
-use std::time::Duration;
 
 use pelton::Durability::{self, Memory, Synced, Written};
-use pelton_overview::{
-    Arrivals, Called, Length, Measure, Receivers, Result, Round, Scene, Sender, Setup, compute,
+use pelton_overview::jobs::{
+    BYTES, Job, Load, PACED, PACED_STORE, STREAM, Side, TRANSACTION_JOBS, Trial, check_empty,
+    floor, topic,
 };
-
-use self::batch::Batches;
-
-const BYTES: usize = 128;
-
-type Job = [u8; BYTES];
+use pelton_overview::{Length, Measure, Scene, Setup};
 
 /// The jobs that a channel holds, and that a table holds before its senders wait.
 const CAPACITY: usize = 1 << 16;
 
-/// Opens a queue, runs a trial on it, and checks that it is left empty.
-type Queue = fn(&Trial<'_>) -> Result<Round>;
-
-/// How jobs are sent.
-#[derive(Clone, Copy)]
-struct Load {
-    measure: Measure,
-    threads: usize,
-    /// Whether a sender waits until each job is as durable as its queue promises.
-    stores: bool,
-}
-
 const SECOND: Length = Length::Ns(1_000_000_000);
-
-const STREAM: Load = Load {
-    measure: Measure::STREAM,
-    threads: 1,
-    stores: false,
-};
-
-const PACED: Load = Load {
-    measure: Measure::Paced {
-        arrivals: Arrivals::Random,
-        per_s: 2_000,
-        messages: 4_000,
-        work: |_| compute(Duration::from_micros(5)),
-    },
-    ..STREAM
-};
 
 const fn store(threads: usize) -> Load {
     Load {
@@ -74,19 +38,13 @@ const fn store(threads: usize) -> Load {
 const LOADS: [(&str, Load); 5] = [
     ("paced", PACED),
     ("stream", STREAM),
-    (
-        "paced_store",
-        Load {
-            stores: true,
-            ..PACED
-        },
-    ),
+    ("paced_store", PACED_STORE),
     ("store_1", store(1)),
     ("store_16", store(16)),
 ];
 
 /// The name of each alternative, the durability to which it is set, its queue and Pelton's.
-const PAIRS: [(&str, Durability, Queue, Queue); 13] = [
+const PAIRS: [(&str, Durability, Side, Side); 13] = [
     ("floor", Synced, floor::run, topic::consumer),
     ("floor", Written, floor::run, topic::consumer),
     ("floor", Memory, floor::run, topic::consumer),
@@ -114,7 +72,7 @@ pub fn scenes() -> Vec<Scene> {
             _ => ("", &LOADS[..2]),
         };
         for &(name, load) in loads {
-            let side = |queue: Queue| {
+            let side = |queue: Side| {
                 move |setup: &Setup| {
                     queue(&Trial {
                         setup,
@@ -128,45 +86,4 @@ pub fn scenes() -> Vec<Scene> {
         }
     }
     scenes
-}
-
-/// One round of one side of a scene.
-struct Trial<'a> {
-    setup: &'a Setup,
-    durability: Durability,
-    load: Load,
-}
-
-impl Trial<'_> {
-    /// Runs the load with a clone of `sender` for each thread.
-    fn run(&self, sender: impl Sender<BYTES> + Clone, called: Called) -> Result<Round> {
-        let senders = vec![sender; self.load.threads];
-        self.run_on(pelton_overview::Queue::from_senders(senders, called))
-    }
-
-    fn run_on(
-        &self,
-        queue: pelton_overview::Queue<impl Sender<BYTES>, impl Receivers>,
-    ) -> Result<Round> {
-        self.load.measure.on_job_queue(self.setup, queue)
-    }
-
-    /// Runs the load on a queue whose `commit` returns once up to `jobs_max` jobs are stored.
-    fn run_commits(
-        &self,
-        jobs_max: usize,
-        commit: impl FnMut(&[Job]) -> Result<()> + Clone + Send,
-        called: Called,
-    ) -> Result<Round> {
-        let jobs_max = if self.load.stores { 1 } else { jobs_max };
-        self.run(Batches::new(jobs_max, commit), called)
-    }
-}
-
-/// Fails unless every job has been acked or deleted.
-fn check_empty(jobs_left: u64) -> Result<()> {
-    match jobs_left {
-        0 => Ok(()),
-        _ => Err(format!("{jobs_left} jobs were left without an ack").into()),
-    }
 }

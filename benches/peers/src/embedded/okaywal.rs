@@ -12,8 +12,8 @@ use std::{io, thread};
 use okaywal::{Configuration, Entry, EntryId, LogManager, SegmentReader, WriteAheadLog};
 use pelton_overview::{Callback, Result, Round, callback};
 
-use super::batch::TRANSACTION_JOBS;
-use super::{Job, Trial, check_empty};
+use super::batch::run_commits;
+use super::{Job, TRANSACTION_JOBS, Trial, check_empty};
 
 /// The entry up to which all jobs are done.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +73,7 @@ pub fn run(trial: &Trial<'_>) -> Result<Round> {
         entry?;
         Ok(sent?)
     };
-    let round = trial.run_commits(TRANSACTION_JOBS, commit, called);
+    let round = run_commits(trial, TRANSACTION_JOBS, commit, called);
     let entries_left = receiver.join().expect("it does not panic");
     let (round, ()) = (round?, log.shutdown()?);
     check_empty(entries_left).map(|()| round)

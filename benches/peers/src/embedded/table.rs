@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use pelton_overview::{Callback, Result, Round, callback};
 
-use super::batch::{Group, TRANSACTION_JOBS};
-use super::{CAPACITY, Job, Trial, check_empty};
+use super::batch::{Group, run_commits};
+use super::{CAPACITY, Job, TRANSACTION_JOBS, Trial, check_empty};
 
 /// The most jobs that the receiver reads in one query.
 const READ_JOBS: u64 = 1_000;
@@ -85,7 +85,7 @@ pub fn run(table: &impl Table, trial: &Trial<'_>) -> Result<Round> {
             // After a failure no end marker arrives, so only closing ends the receiver's round.
             group.store(jobs, write).inspect_err(|_| close())
         };
-        let round = trial.run_commits(TRANSACTION_JOBS, commit, called);
+        let round = run_commits(trial, TRANSACTION_JOBS, commit, called);
         close();
         receiver.join().expect("it does not panic").and(round)
     })?;

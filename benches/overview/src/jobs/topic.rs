@@ -7,11 +7,9 @@ use std::time::Duration;
 use pelton::threading::Idle;
 use pelton::workers::Stop;
 use pelton::{Builder, Topic};
-use pelton_overview::{Callback, Result, Round, Sender, callback};
 
 use super::{BYTES, Job, Trial, check_empty};
-
-const SUBSCRIPTION: &str = "work";
+use crate::{Callback, Result, Round, SUBSCRIPTION, Sender, callback};
 
 /// The loop of a receiver that has subscribed. It returns once the topic is terminated or the
 /// receiver is stopped.

@@ -1,12 +1,12 @@
 //! The least code that gives each durability. It has no acks, checksums or recovery.
 
 use pelton::Durability;
-use pelton_overview::peers::{self, Like, Wait};
-use pelton_overview::{Measure, Result, Round};
 
-use super::batch::TRANSACTION_JOBS;
-use super::{BYTES, Trial};
+use super::{BYTES, TRANSACTION_JOBS, Trial};
+use crate::peers::{self, Like, Wait};
+use crate::{Measure, Result, Round};
 
+/// Receives from a channel, which a durable queue's sender fills after it has written.
 pub fn run(trial: &Trial<'_>) -> Result<Round> {
     let (load, durability) = (trial.load, trial.durability);
     let is_paced = matches!(load.measure, Measure::Paced { .. });
@@ -27,7 +27,7 @@ pub fn run(trial: &Trial<'_>) -> Result<Round> {
     } else if durability == Durability::Synced && !is_paced && !load.stores {
         trial.run_on(peers::synced::<BYTES>(like, dir, 1)?)
     } else {
-        let jobs_max = if load.stores { 1 } else { TRANSACTION_JOBS };
+        let jobs_max = trial.jobs_per_commit(TRANSACTION_JOBS);
         trial.run_on(peers::committing::<BYTES>(like, dir, durability, jobs_max)?)
     }
 }

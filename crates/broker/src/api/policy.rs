@@ -63,7 +63,7 @@ pub struct Policy {
     pub acknowledgment_at_batch_index_level_enabled: bool,
     /// How long a nacked entry waits.
     pub redelivery_backoff: Backoff,
-    /// Whether Shared and KeyShared subscriptions honor delivery times.
+    /// Whether a message waits for its delivery time.
     pub delayed_delivery_enabled: bool,
     /// The maximum delivery delay; 0 means unlimited. Publishes beyond it are refused.
     pub delayed_delivery_max_delay_in_millis: u64,

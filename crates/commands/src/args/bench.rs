@@ -72,6 +72,11 @@ pub(crate) enum BenchCommand {
     /// Runs your own workload, described by flags or a TOML file
     Run(Run),
     /// Finds the highest rate at which a workload holds a latency objective
+    ///
+    /// Measures a closed loop, then 9 to 20 rates below it, in three rounds each. --duration is the time
+    /// at each rate (default: 3s), and --rate the highest rate to try.
+    ///
+    /// The exit code is 1 if no rate holds, or if any message is lost, duplicated or reordered.
     Sweep(Sweep),
     /// Compares two JSON reports; exits with 1 on a regression
     Compare(Compare),
@@ -102,10 +107,6 @@ pub(crate) struct Run {
     pub(crate) outputs: Outputs,
 }
 
-/// Measures a closed loop, then 9 to 20 rates below it, in three rounds each. --duration is the time
-/// at each rate (default: 3s), and --rate the highest rate to try.
-///
-/// The exit code is 1 if no rate holds, or if any message is lost, duplicated or reordered.
 #[derive(Debug, clap::Args)]
 #[command(args_override_self = true)]
 pub(crate) struct Sweep {
@@ -159,7 +160,7 @@ pub(crate) struct Compare {
 /// The time of a run, and the system under test.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Setup {
-    /// Measured time, e.g. 30s; steps share it (default: 10s)
+    /// Measured time, e.g. 30s; steps share it (default: 10s, or 3s in a sweep)
     #[arg(long, value_name = "TIME", value_parser = positive_duration, allow_negative_numbers = true)]
     duration: Option<Duration>,
 

@@ -19,7 +19,7 @@ const SUBSCRIPTIONS_MAX: usize = 2_000;
 #[serde(default, rename_all = "camelCase")]
 #[expect(
     missing_docs,
-    reason = "docs/reference/METRICS.md describes the fields"
+    reason = "the server's handler of /pelton/overview describes the fields"
 )]
 pub struct Totals {
     pub rate_in: f64,

@@ -1,7 +1,7 @@
 //! The data of `pelton top` and of the status page.
 #![expect(
     missing_docs,
-    reason = "docs/reference/METRICS.md describes the fields"
+    reason = "the server's handler of /pelton/overview describes the fields"
 )]
 
 use std::collections::BTreeMap;

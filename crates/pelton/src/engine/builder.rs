@@ -468,10 +468,10 @@ impl Builder {
     /// Opens a Unix socket through which the `pelton` command looks inside the running engine: in the data
     /// directory with `true`, or else at a path. Disabled by default.
     ///
-    /// `pelton top`, `explain`, `peek`, `trace`, `backup`, the lists and statistics, and the return of dead
-    /// letters then take `--dir` with that directory or path. Only the engine's user and root may connect,
-    /// and nothing that they can ask for deletes, seeks or skips. It adds no work per message: one thread
-    /// sleeps until a command connects.
+    /// `pelton top`, `explain`, `peek`, `trace`, `backup`, the lists and statistics, and the commands that steer
+    /// a subscription then take `--dir` with that directory or path. Only the engine's user and root may connect,
+    /// and nothing that they can ask for drops a message other than a dead letter. It adds no work per message:
+    /// one thread sleeps until a command connects.
     ///
     /// The shutdown removes the socket, and one that a crash has left is replaced. Opening fails with
     /// [`OpenError::Control`] if anything else has the path. A simulation ignores the option.

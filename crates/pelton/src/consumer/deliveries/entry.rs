@@ -145,7 +145,8 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns how many messages the subscription has missed just before this entry: those that were
-    /// [dropped](crate::SubscribeBuilder::keep_newest), evicted, expired, trimmed or damaged.
+    /// [dropped](crate::SubscribeBuilder::keep_newest), evicted, expired, trimmed, damaged or passed
+    /// by a seek.
     ///
     /// Each is reported once, to the consumer that receives the next entry. A seek or a restart of the
     /// engine discards a count that has not been reported. A count above `u32::MAX` may be spread over

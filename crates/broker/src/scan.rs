@@ -413,9 +413,7 @@ fn start_mut(request: &mut Request) -> Option<&mut InitialPosition> {
             _,
             SubscriptionOp::Create(start)
             | SubscriptionOp::CreateWithin(start, _)
-            | SubscriptionOp::Seek(SeekTo::Start(start))
-            | SubscriptionOp::SeekExactly(SeekTo::Start(start))
-            | SubscriptionOp::Rewind(SeekTo::Start(start)),
+            | SubscriptionOp::Seek(SeekTo::Start(start), _),
         ) => Some(start),
         _ => None,
     }
@@ -423,11 +421,7 @@ fn start_mut(request: &mut Request) -> Option<&mut InitialPosition> {
 
 fn sought_subscription(request: &Request) -> Option<(TopicId, &str)> {
     match request {
-        Request::Subscription(
-            topic,
-            name,
-            SubscriptionOp::Seek(_) | SubscriptionOp::SeekExactly(_) | SubscriptionOp::Rewind(_),
-        ) => Some((*topic, name)),
+        Request::Subscription(topic, name, SubscriptionOp::Seek(..)) => Some((*topic, name)),
         _ => None,
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use pelton_ordered::OrderedSet;
 use pelton_shard::Caller;
 use pelton_shard::broker::{
-    Explanation, FoundTopic, InitialPosition, Request, RequestError, SubscriptionOp,
+    Explanation, FoundTopic, InitialPosition, Request, RequestError, SeekKind, SubscriptionOp,
 };
 use pelton_shard::{
     BackupReport, Backups, CallError, Clock, Kv, Owners, Retry, Router, Runtime, ShardCall,
@@ -195,7 +195,8 @@ impl Target {
                 "{topic} has partitions, and an id belongs to one; name it, such as {first}"
             ));
         }
-        (self.change(topic, subscription, SubscriptionOp::Rewind(to.into()))).await
+        let rewind = SubscriptionOp::Seek(to.into(), SeekKind::Rewind);
+        self.change(topic, subscription, rewind).await
     }
 
     pub(crate) async fn backup(&self, to: PathBuf) -> Result<BackupReport, String> {

@@ -7,7 +7,7 @@ use pelton_control::report::letters::Task;
 use pelton_shard::broker::flow::DispatchRate;
 use pelton_shard::broker::storage::{Durability, Encoding};
 use pelton_shard::broker::{
-    InitialPosition, KeyChange, Letter, LetterSource, Letters, Pause, SubscriptionOp,
+    InitialPosition, KeyChange, Letter, LetterSource, Letters, Pause, SeekKind, SubscriptionOp,
 };
 use pelton_wire::ServerError;
 use serde::de::DeserializeOwned;
@@ -140,7 +140,7 @@ pub(crate) enum SubscriptionChange {
 
 impl From<SubscriptionChange> for SubscriptionOp {
     fn from(change: SubscriptionChange) -> SubscriptionOp {
-        let seek = |to: InitialPosition| SubscriptionOp::Seek(to.into());
+        let seek = |to: InitialPosition| SubscriptionOp::Seek(to.into(), SeekKind::Plain);
         match change {
             SubscriptionChange::SetPaused(it) => SubscriptionOp::SetPaused(it.into()),
             SubscriptionChange::PauseUntil(it) => SubscriptionOp::SetPaused(Pause::UntilMs(it)),
@@ -153,7 +153,7 @@ impl From<SubscriptionChange> for SubscriptionOp {
             SubscriptionChange::SeekToLatest => seek(InitialPosition::Latest),
             SubscriptionChange::SeekToTime(unix_ms) => seek(InitialPosition::Since(unix_ms)),
             SubscriptionChange::RewindToTime(unix_ms) => {
-                SubscriptionOp::Rewind(InitialPosition::Since(unix_ms).into())
+                SubscriptionOp::Seek(InitialPosition::Since(unix_ms).into(), SeekKind::Rewind)
             }
         }
     }

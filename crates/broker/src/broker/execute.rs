@@ -3,8 +3,8 @@
 use super::Broker;
 use crate::api::{
     COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerOp, NamedOp, Needs, OnGap, Reply, Request,
-    RequestError, RequestId, Resource, Response, ShardOp, StorageStats, SubscriptionOp, TopicId,
-    TopicOp,
+    RequestError, RequestId, Resource, Response, SeekKind, ShardOp, StorageStats, SubscriptionOp,
+    TopicId, TopicOp,
 };
 use crate::ids::Port;
 use crate::metadata::{Change, ENGINE_NAME, removals};
@@ -165,20 +165,19 @@ impl Broker {
             }
             SubscriptionOp::CancelSubscribe(token) => self.cancel_subscribe(sub?, token),
             SubscriptionOp::Delete => self.unsubscribe(id, sub?),
-            SubscriptionOp::Seek(_)
-            | SubscriptionOp::SeekExactly(_)
-            | SubscriptionOp::Rewind(_)
+            SubscriptionOp::Seek(..)
                 if sub.as_ref().is_ok_and(|&it| self.writes.delays_seek(it)) =>
             {
                 self.writes
                     .defer_seek(sub?, id, Request::Subscription(topic, name, op));
                 Ok(None)
             }
-            SubscriptionOp::Seek(to) => self.seek(id, sub?, &to, false),
-            SubscriptionOp::SeekExactly(ref to) | SubscriptionOp::Rewind(ref to) => {
+            SubscriptionOp::Seek(to, kind) => {
                 let sub = sub?;
-                self.topics[topic].check_start(to, &self.subs, &self.cx.log)?;
-                self.seek(id, sub, to, matches!(op, SubscriptionOp::Rewind(_)))
+                if kind != SeekKind::Plain {
+                    self.topics[topic].check_start(&to, &self.subs, &self.cx.log)?;
+                }
+                self.seek(id, sub, &to, kind)
             }
             SubscriptionOp::Skip(to) => self.subs[sub?].skip(to, false, &mut self.cx).map(Some),
             SubscriptionOp::Expire(to) => self.subs[sub?].skip(to, true, &mut self.cx).map(Some),

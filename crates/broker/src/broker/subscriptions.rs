@@ -6,8 +6,8 @@ use pelton_storage::{Durability, Position, SubKey};
 use super::Broker;
 use crate::api::{
     Acks, Amendment, ConsumerId, InitialPosition, KeepNewest, OnGap, Reply, RequestError,
-    RequestId, Resource, Response, SeekTo, Subscribe, SubscribeLimits, SubscriptionRecord, TopicId,
-    check_name,
+    RequestId, Resource, Response, SeekKind, SeekTo, Subscribe, SubscribeLimits,
+    SubscriptionRecord, TopicId, check_name,
 };
 use crate::ids::{Port, SubId};
 use crate::metadata::Change;
@@ -332,7 +332,7 @@ impl Broker {
         id: RequestId,
         sub_id: SubId,
         to: &SeekTo,
-        is_rewind: bool,
+        kind: SeekKind,
     ) -> Response {
         self.subs[sub_id].info().check_seekable(&self.cx)?;
         // Earlier acks must precede the seek in the log.
@@ -340,7 +340,7 @@ impl Broker {
         self.record_acks();
         let (sub, cx) = (&mut self.subs[sub_id], &mut self.cx);
         let mut start = Start::resolve(&cx.log, sub.info().topic.slot, to);
-        if is_rewind {
+        if kind == SeekKind::Rewind {
             start = start.without_skipping(sub.cursor(), sub.seeks());
         }
         let violations = sub.reset_consumers(&mut self.serials, cx);

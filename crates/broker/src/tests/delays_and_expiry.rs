@@ -4,7 +4,7 @@ use pelton_storage::Durability;
 
 use super::world::World;
 use crate::{
-    ConsumerId, Outcome, Policy, Publish, Refusal, Request, SeekTo, SubscriptionKind,
+    ConsumerId, Outcome, Policy, Publish, Refusal, Request, SeekKind, SeekTo, SubscriptionKind,
     SubscriptionOp,
 };
 
@@ -446,7 +446,7 @@ fn seek_reapplies_delivery_times_and_deadlines() {
         .ask(Request::Subscription(
             topic,
             subscription,
-            SubscriptionOp::Seek(to),
+            SubscriptionOp::Seek(to, SeekKind::Plain),
         ))
         .unwrap();
     world.run_until_idle();

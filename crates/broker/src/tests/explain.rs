@@ -5,8 +5,8 @@ use pelton_storage::Durability;
 use super::world::{DeadLetterMode, World};
 use crate::keys::KeyRange;
 use crate::{
-    Backoff, CapScope, Event, KeyShared, Policy, Request, SeekTo, Settlement, ShardOp, Subscribe,
-    SubscriptionKind, SubscriptionOp, TopicOp, Why,
+    Backoff, CapScope, Event, KeyShared, Policy, Request, SeekKind, SeekTo, Settlement, ShardOp,
+    Subscribe, SubscriptionKind, SubscriptionOp, TopicOp, Why,
 };
 
 fn world(kind: SubscriptionKind) -> World {
@@ -354,7 +354,10 @@ fn a_seek_that_is_not_durable_and_a_log_that_failed() {
     let seek = Request::Subscription(
         world.topic,
         "s".to_owned(),
-        SubscriptionOp::Seek(SeekTo::Start(crate::InitialPosition::Earliest)),
+        SubscriptionOp::Seek(
+            SeekTo::Start(crate::InitialPosition::Earliest),
+            SeekKind::Plain,
+        ),
     );
     world.begin(seek);
     world.run_until_idle();

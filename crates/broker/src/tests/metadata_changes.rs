@@ -8,8 +8,8 @@ use super::explain::run_until_durable;
 use super::world::World;
 use crate::{
     BacklogQuota, ConsumerOp, Event, InitialPosition, LastPosition, NamedOp, OpenProducer, Outcome,
-    Policy, ProducerAccess, Refusal, Reply, Request, RequestError, Subscribe, SubscriptionKind,
-    SubscriptionOp, TopicOp,
+    Policy, ProducerAccess, Refusal, Reply, Request, RequestError, SeekKind, Subscribe,
+    SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 fn delete() -> Request {
@@ -141,7 +141,7 @@ fn requests_for_a_busy_topic_run_in_order() {
         Request::Subscription(
             world.topic,
             "s".to_owned(),
-            SubscriptionOp::Seek(InitialPosition::Latest.into()),
+            SubscriptionOp::Seek(InitialPosition::Latest.into(), SeekKind::Plain),
         )
     };
     for well in [true, false] {

@@ -7,8 +7,8 @@ use super::retention::{keeps, limits};
 use super::world::World;
 use crate::{
     Acks, BacklogPolicy, ConsumerId, EntryFormat, Event, InitialPosition, LastPosition,
-    OpenProducer, Options, Policy, Publish, Reply, Request, RequestError, SeekTo, Settlement,
-    SkipTo, SubscriptionKind, SubscriptionOp, TopicOp, Why,
+    OpenProducer, Options, Policy, Publish, Reply, Request, RequestError, SeekKind, SeekTo,
+    Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicOp, Why,
 };
 
 /// Enough for several pages.
@@ -90,7 +90,7 @@ impl World {
         self.ask(Request::Subscription(
             topic,
             subscription,
-            SubscriptionOp::Seek(to),
+            SubscriptionOp::Seek(to, SeekKind::Plain),
         ))
     }
 

@@ -8,7 +8,7 @@ use pelton_storage::{
 use super::world::World;
 use crate::{
     Broker, DeliveryOp, Effect, Event, Handled, InitialPosition, MetaDone, MetaOp, Now, Options,
-    Policy, Reply, Request, RequestError, RequestId, Settlement, ShardOp, Subscribe,
+    Policy, Reply, Request, RequestError, RequestId, SeekKind, Settlement, ShardOp, Subscribe,
     SubscriptionKind, SubscriptionOp, TOPIC_PREFIX, TopicId, TopicOp, TopicRecord,
 };
 
@@ -232,7 +232,11 @@ fn subscribe_reply_precedes_the_reset_of_an_early_seek() {
     let subscription = "s".to_owned();
     request(
         &mut broker,
-        Request::Subscription(topic, subscription, SubscriptionOp::Seek(to)),
+        Request::Subscription(
+            topic,
+            subscription,
+            SubscriptionOp::Seek(to, SeekKind::Plain),
+        ),
     );
     end(&mut broker, &ops[0], Ok(()));
     let mut told = None;

@@ -6,7 +6,7 @@ use super::world::World;
 use crate::{
     BacklogPolicy, BacklogQuota, ConsumerId, Event, Handled, InitialPosition, Letter, Letters,
     OpenProducer, Options, Outcome, Policy, Publish, Refusal, Reply, Request, RequestError,
-    Retention, SeekTo, ShardOp, SubscriptionKind, SubscriptionOp, TopicOp, TopicStats,
+    Retention, SeekKind, SeekTo, ShardOp, SubscriptionKind, SubscriptionOp, TopicOp, TopicStats,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -195,7 +195,7 @@ fn size_retention_trims_the_oldest_entries() {
         let done = world.ask(Request::Subscription(
             world.topic,
             "s".to_owned(),
-            SubscriptionOp::Seek(SeekTo::Start(InitialPosition::Earliest)),
+            SubscriptionOp::Seek(SeekTo::Start(InitialPosition::Earliest), SeekKind::Plain),
         ));
         assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
         world.run_until_idle();

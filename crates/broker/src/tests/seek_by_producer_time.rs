@@ -7,7 +7,7 @@ use super::world::World;
 use crate::fake::Rng;
 use crate::{
     EntryFormat, Event, InitialPosition, NamedOp, Options, Publish, ReleaseError, Request,
-    RequestError, Resource, SubscriptionOp,
+    RequestError, Resource, SeekKind, SubscriptionOp,
 };
 
 /// Opens a topic whose bodies are publish times.
@@ -51,7 +51,7 @@ fn seek(world: &World, name: &str, to: InitialPosition) -> Request {
     Request::Subscription(
         world.topic,
         name.to_owned(),
-        SubscriptionOp::Seek(to.into()),
+        SubscriptionOp::Seek(to.into(), SeekKind::Plain),
     )
 }
 

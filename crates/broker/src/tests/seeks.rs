@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::world::World;
 use crate::{
     ConsumerId, DeliveryOp, InitialPosition, LastPosition, Policy, Reply, Request, RequestError,
-    SeekTo, Settlement, SubscriptionKind, SubscriptionOp,
+    SeekKind, SeekTo, Settlement, SubscriptionKind, SubscriptionOp,
 };
 
 const EARLIEST: SeekTo = SeekTo::Start(InitialPosition::Earliest);
@@ -21,7 +21,11 @@ fn kept(durability: Durability) -> (World, ConsumerId) {
 }
 
 fn seek(to: SeekTo, world: &World) -> Request {
-    Request::Subscription(world.topic, "s".to_owned(), SubscriptionOp::Seek(to))
+    Request::Subscription(
+        world.topic,
+        "s".to_owned(),
+        SubscriptionOp::Seek(to, SeekKind::Plain),
+    )
 }
 
 /// Seeks and returns the consumer's new id.
@@ -486,7 +490,7 @@ fn non_durable_subscription_awaits_reconnect_after_seek() {
         Request::Subscription(
             world.topic,
             "r".to_owned(),
-            SubscriptionOp::Seek(to.clone()),
+            SubscriptionOp::Seek(to.clone(), SeekKind::Plain),
         )
     };
     world.ask(request(&world)).unwrap();

@@ -6,8 +6,8 @@ use pelton_storage::Durability;
 
 use super::world::World;
 use crate::{
-    InitialPosition, NamedOp, OpenProducer, Outcome, Refusal, Reply, Request, RequestError, SeekTo,
-    SubscriptionKind, SubscriptionOp, TopicOp,
+    InitialPosition, NamedOp, OpenProducer, Outcome, Refusal, Reply, Request, RequestError,
+    SeekKind, SeekTo, SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 fn terminate(world: &mut World) {
@@ -18,7 +18,11 @@ fn terminate(world: &mut World) {
 }
 
 fn seek(world: &World, to: InitialPosition) -> Request {
-    Request::Subscription(world.topic, "s".to_owned(), SubscriptionOp::Seek(to.into()))
+    Request::Subscription(
+        world.topic,
+        "s".to_owned(),
+        SubscriptionOp::Seek(to.into(), SeekKind::Plain),
+    )
 }
 
 #[test]
@@ -146,7 +150,7 @@ fn seek_on_an_unknown_subscription_is_rejected() {
     let refused = world.ask(Request::Subscription(
         topic,
         subscription,
-        SubscriptionOp::Seek(to),
+        SubscriptionOp::Seek(to, SeekKind::Plain),
     ));
     assert!(matches!(refused, Err(RequestError::NotFound { .. })));
 }

@@ -6,8 +6,8 @@ use super::disk::FakeDisk;
 use super::explain::{kinds, run_until_durable, whys};
 use super::world::{DeadLetterMode, World};
 use crate::{
-    ConsumerId, DeadLetter, InitialPosition, Policy, Request, Settlement, SkipTo, SubscriptionKind,
-    SubscriptionOp, Why,
+    ConsumerId, DeadLetter, InitialPosition, Policy, Request, SeekKind, Settlement, SkipTo,
+    SubscriptionKind, SubscriptionOp, Why,
 };
 
 /// The body of entry 10.
@@ -204,7 +204,7 @@ fn corrupt_entry_is_reported_until_acked_skipped_or_sought_past() {
                     .ask(Request::Subscription(
                         topic,
                         subscription,
-                        SubscriptionOp::Seek(to),
+                        SubscriptionOp::Seek(to, SeekKind::Plain),
                     ))
                     .unwrap();
             }

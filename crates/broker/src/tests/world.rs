@@ -10,8 +10,8 @@ use super::disk::FakeDisk;
 use crate::{
     Broker, ConsumerId, ConsumerOp, DeliveryId, DeliveryOp, Effect, Event, Handled,
     InitialPosition, KeyShared, Letters, LimitMessage, Now, OpenProducer, Options, Policy,
-    ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, Settlement, ShardOp,
-    Subscribe, SubscriptionKind, SubscriptionOp, SubscriptionStats, TopicId, TopicOp, Why,
+    ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, SeekKind, Settlement,
+    ShardOp, Subscribe, SubscriptionKind, SubscriptionOp, SubscriptionStats, TopicId, TopicOp, Why,
 };
 
 /// How the harness forwards dead letters to their topic in the same broker.
@@ -598,7 +598,7 @@ impl World {
         self.ask(Request::Subscription(
             topic,
             subscription,
-            SubscriptionOp::Seek(to),
+            SubscriptionOp::Seek(to, SeekKind::Plain),
         ))
         .unwrap();
     }

@@ -3,7 +3,7 @@
 use crate::error::{Action, Error};
 use crate::partitions::Partitions;
 use crate::pending::Pending;
-use crate::port::{Request, ShardCall, SubscriptionOp};
+use crate::port::{Request, SeekKind, ShardCall, SubscriptionOp};
 use crate::{Cancellation, InitialPosition, Position, SeekTo};
 
 /// The end of a topic and a subscription's progress, returned by
@@ -41,14 +41,14 @@ impl<'a> Cursor<'a> {
     }
 
     pub(crate) fn seek(&self, to: SeekTo) -> Pending<Result<(), Error>> {
-        self.move_by(SubscriptionOp::SeekExactly, to)
+        self.move_by(to, SeekKind::Exact)
     }
 
     pub(crate) fn rewind(&self, to: InitialPosition) -> Pending<Result<(), Error>> {
-        self.move_by(SubscriptionOp::Rewind, to.into())
+        self.move_by(to.into(), SeekKind::Rewind)
     }
 
-    fn move_by(&self, op: fn(SeekTo) -> SubscriptionOp, to: SeekTo) -> Pending<Result<(), Error>> {
+    fn move_by(&self, to: SeekTo, kind: SeekKind) -> Pending<Result<(), Error>> {
         let suits_all = matches!(&to, SeekTo::Start(it) if !is_of_one_partition(it));
         if !suits_all && let Err(error) = self.topic.only("a seek to a position") {
             return Pending::ready(Err(error));
@@ -56,7 +56,8 @@ impl<'a> Cursor<'a> {
         let name = self.subscription.to_owned();
         self.topic.begin_each(move |it| {
             let action = Action::Cursor(it.name.clone(), name.clone());
-            let request = Request::Subscription(it.id, name.clone(), op(to.clone()));
+            let op = SubscriptionOp::Seek(to.clone(), kind);
+            let request = Request::Subscription(it.id, name.clone(), op);
             it.command(request, move |failure| action.failed(failure))
         })
     }

@@ -4,7 +4,7 @@
 //! [`POLICY_FIELDS`](crate::catalog::POLICY_FIELDS).
 
 use pelton_control::letters::Fate;
-use pelton_shard::broker::KeyChange;
+use pelton_shard::broker::{KeyChange, SeekKind};
 use pelton_wire::Domain;
 
 use super::access::Access;
@@ -341,14 +341,16 @@ fn subscription<'a>(
         ["skip_all"] => route.post(on(sub, subscriptions::skip_all)),
         ["skip", count] => route.post(on(sub, move |it| subscriptions::skip(it, count))),
         ["expireMessages", age] => route.post(on(sub, move |it| subscriptions::expire(it, age))),
-        ["resetcursor"] => route.post(on(sub, |it| subscriptions::seek(it, None, false))),
+        ["resetcursor"] => route.post(on(sub, |it| subscriptions::seek(it, None, SeekKind::Plain))),
         ["resetcursor", time] => route.post(on(sub, move |it| {
-            subscriptions::seek(it, Some(time), false)
+            subscriptions::seek(it, Some(time), SeekKind::Plain)
         })),
-        ["rewind"] => route.post(on(sub, |it| subscriptions::seek(it, None, true))),
-        ["rewind", time] => {
-            route.post(on(sub, move |it| subscriptions::seek(it, Some(time), true)))
-        }
+        ["rewind"] => route.post(on(sub, |it| {
+            subscriptions::seek(it, None, SeekKind::Rewind)
+        })),
+        ["rewind", time] => route.post(on(sub, move |it| {
+            subscriptions::seek(it, Some(time), SeekKind::Rewind)
+        })),
         _ => route.fail(unknown(path)),
     }
 }

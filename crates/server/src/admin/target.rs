@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use pelton_shard::broker::{
-    FoundTopic, Request, SubscriptionOp, SubscriptionStats, TopicId, TopicStats,
+    FoundTopic, Request, SeekKind, SubscriptionOp, SubscriptionStats, TopicId, TopicStats,
 };
 use pelton_shard::{ShardHandle, partition};
 use pelton_wire::Domain;
@@ -356,8 +356,10 @@ impl<'a> Subscription<'a> {
     /// as in Pulsar, unless the parameter `exact` is set.
     pub(super) async fn call(self, op: SubscriptionOp) -> Result {
         let op = match op {
-            SubscriptionOp::Seek(to) if self.topic.cx.request().flag("exact", false)? => {
-                SubscriptionOp::SeekExactly(to)
+            SubscriptionOp::Seek(to, SeekKind::Plain)
+                if self.topic.cx.request().flag("exact", false)? =>
+            {
+                SubscriptionOp::Seek(to, SeekKind::Exact)
             }
             op => op,
         };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{
-    ConsumerId, ConsumerOp, Handled, ProducerId, Request, ShardOp, SubscriptionOp,
+    ConsumerId, ConsumerOp, Handled, ProducerId, Request, SeekKind, ShardOp, SubscriptionOp,
 };
 use pelton_rings::{SlotSender, slots};
 use pelton_sys::Clock;
@@ -439,7 +439,7 @@ fn seek_and_unsubscribe_wait_for_earlier_acks() {
     let (topic, name) = (pelton_broker::TopicId(0), || "s".to_owned());
     let to = pelton_broker::InitialPosition::Earliest.into();
     for request in [
-        Request::Subscription(topic, name(), SubscriptionOp::Seek(to)),
+        Request::Subscription(topic, name(), SubscriptionOp::Seek(to, SeekKind::Plain)),
         Request::Subscription(topic, name(), SubscriptionOp::LastPosition),
         Request::Subscription(topic, name(), SubscriptionOp::Delete),
     ] {

@@ -39,11 +39,7 @@ pub enum SubscriptionOp {
     CancelSubscribe(u64),
     /// Moves the cursor, and replies once that is as durable as the topic. Every consumer gets a
     /// [`crate::Effect::Reset`]. Seeks are applied in order.
-    Seek(SeekTo),
-    /// Like [`SubscriptionOp::Seek`], but is refused if there is a gap after the target.
-    SeekExactly(SeekTo),
-    /// Like [`SubscriptionOp::SeekExactly`], but the entries before the target stay acked or unacked.
-    Rewind(SeekTo),
+    Seek(SeekTo, SeekKind),
     /// Acks up to 10,000 of the oldest entries, even if consumers hold them.
     Skip(SkipTo),
     /// Like [`SubscriptionOp::Skip`], but counts the messages as expired.
@@ -100,6 +96,17 @@ pub enum SubscriptionOp {
     RetryNow(Retries),
 }
 
+/// What a [`SubscriptionOp::Seek`] does about gaps, and about the entries before its target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeekKind {
+    /// Skips the gaps after the target.
+    Plain,
+    /// Is refused if there is a gap after the target.
+    Exact,
+    /// Like [`SeekKind::Exact`], but the entries before the target stay acked or unacked.
+    Rewind,
+}
+
 /// The entries of a [`SubscriptionOp::RetryNow`].
 #[derive(Clone, Copy, Debug)]
 pub struct Retries {
@@ -131,9 +138,7 @@ impl SubscriptionOp {
             }
             Self::CancelSubscribe(_) => Handling::changes(Needs::OwnLeases).behind(Fence::Fenced),
             Self::Delete => changes.behind(Fence::Data),
-            Self::Seek(to) | Self::SeekExactly(to) | Self::Rewind(to) => {
-                changes.behind(Fence::Data).looks_up(Lookup::Seek(to))
-            }
+            Self::Seek(to, _) => changes.behind(Fence::Data).looks_up(Lookup::Seek(to)),
             Self::Skip(to) | Self::Expire(to) => changes.looks_up(skip(*to, None)),
             Self::PlanSkip { to, after } => reads.looks_up(skip(*to, *after)),
             // The page that its scan has loaded could be evicted during a wait.

@@ -26,13 +26,7 @@ impl Topic {
     pub(crate) fn is_view_read_by(&self, request: &Request, subs: &Subscriptions) -> bool {
         match request {
             Request::Subscribe(it) => it.read_compacted,
-            Request::Subscription(
-                _,
-                name,
-                SubscriptionOp::Seek(_)
-                | SubscriptionOp::SeekExactly(_)
-                | SubscriptionOp::Rewind(_),
-            ) => (self.find_sub(name, subs))
+            Request::Subscription(_, name, SubscriptionOp::Seek(..)) => (self.find_sub(name, subs))
                 .is_some_and(|it| subs[it].reads_compacted() && !subs[it].ports().is_empty()),
             _ => false,
         }

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use pelton_shard::broker::{
-    ConsumerId, ConsumerOp, ConsumerStats, LastPosition, Reply, Request, SubscriptionKind,
-    SubscriptionOp,
+    ConsumerId, ConsumerOp, ConsumerStats, LastPosition, Reply, Request, SeekKind,
+    SubscriptionKind, SubscriptionOp,
 };
 use pelton_shard::{ShardCall, UnattachedConsumer, log};
 use pelton_wire::ServerError;
@@ -397,7 +397,7 @@ impl Consumers {
         let reply = consumer.call(Request::Subscription(
             consumer.subscription().topic.id(),
             consumer.subscription().name.clone(),
-            SubscriptionOp::Seek(to),
+            SubscriptionOp::Seek(to, SeekKind::Plain),
         ));
         self.tasks
             .push(async move { Event::SeekDone(request_id, key, reply.await) });

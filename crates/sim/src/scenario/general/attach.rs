@@ -1,7 +1,7 @@
 //! Steps that attach and close consumers or change a topic's policy.
 
 use pelton_broker::{
-    ConsumerOp, InitialPosition, Policy, Request, SeekTo, SubscriptionOp, TopicOp,
+    ConsumerOp, InitialPosition, Policy, Request, SeekKind, SeekTo, SubscriptionOp, TopicOp,
 };
 
 use crate::check::{Check, ensure};
@@ -80,7 +80,11 @@ impl World {
             return Ok(());
         };
         let (life, name) = (life.serial, name.to_owned());
-        let ask = Request::Subscription(id, name.clone(), SubscriptionOp::Seek(to.clone()));
+        let ask = Request::Subscription(
+            id,
+            name.clone(),
+            SubscriptionOp::Seek(to.clone(), SeekKind::Plain),
+        );
         self.request(topic, Some(life), ask, Operation::Seek(name, to))
     }
 

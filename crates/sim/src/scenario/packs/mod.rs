@@ -12,7 +12,8 @@ use pelton_broker::fake::{Disk, Rng};
 use pelton_broker::storage::{Durability, LogStats, Options as LogOptions, Position};
 use pelton_broker::{
     ConsumerOp, DeliveryOp, InitialPosition, KeyShared, MemoryPart, Now, Outcome, ProducerId,
-    Publish, Reply, Request, Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicStats, Why,
+    Publish, Reply, Request, SeekKind, Settlement, SkipTo, SubscriptionKind, SubscriptionOp,
+    TopicStats, Why,
 };
 
 use self::model::{Due, Entry, READER, SUBS};
@@ -404,7 +405,7 @@ impl World {
                 true => Request::Subscription(
                     id,
                     name,
-                    SubscriptionOp::Seek(InitialPosition::At(position).into()),
+                    SubscriptionOp::Seek(InitialPosition::At(position).into(), SeekKind::Plain),
                 ),
                 false => {
                     Request::Subscription(id, name, SubscriptionOp::Skip(SkipTo::Through(position)))

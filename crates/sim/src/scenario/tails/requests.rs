@@ -3,8 +3,8 @@
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::ReserveBlocks;
 use pelton_broker::{
-    ConsumerOp, Delay, DeliveryOp, InitialPosition, KeyShared, Policy, Reply, Request, Settlement,
-    SkipTo, SubscriptionKind, SubscriptionOp, TopicOp,
+    ConsumerOp, Delay, DeliveryOp, InitialPosition, KeyShared, Policy, Reply, Request, SeekKind,
+    Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 use super::clients::Consumer;
@@ -234,7 +234,7 @@ impl World {
             self.ask(Request::Subscription(
                 self.topic,
                 name,
-                SubscriptionOp::Seek(self.start(to).into()),
+                SubscriptionOp::Seek(self.start(to).into(), SeekKind::Plain),
             ))?;
             self.model.seek(sub, to);
             (0..self.consumers.len()).for_each(|at| self.grant(at, pick as u32 % 50));

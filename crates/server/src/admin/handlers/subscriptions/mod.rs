@@ -6,7 +6,7 @@ pub(in crate::admin) mod steering;
 pub(in crate::admin) mod subscription_properties;
 
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, InitialPosition, Resource, SeekTo, SkipTo, SubscribeLimits,
+    COMPACTION_SUBSCRIPTION, InitialPosition, Resource, SeekKind, SeekTo, SkipTo, SubscribeLimits,
     SubscriptionOp, check_name,
 };
 
@@ -118,37 +118,32 @@ async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPo
 pub(in crate::admin) async fn seek(
     sub: Subscription<'_>,
     unix_ms: Option<&str>,
-    is_rewind: bool,
+    kind: SeekKind,
 ) -> Result {
     let to = match unix_ms {
         Some(unix_ms) => InitialPosition::Since(time(unix_ms)?).into(),
         None => position::parse(sub.topic.cx.request().body(), &sub.topic.path)?,
     };
-    let change = match to {
-        SeekTo::Start(InitialPosition::Earliest) => SubscriptionChange::SeekToEarliest,
-        SeekTo::Start(InitialPosition::Latest) if is_rewind => {
+    let change = match (to, kind) {
+        (SeekTo::Start(InitialPosition::Earliest), _) => SubscriptionChange::SeekToEarliest,
+        (SeekTo::Start(InitialPosition::Latest), SeekKind::Rewind) => {
             return Err(HttpError::invalid(
                 "a rewind needs a time, an id or the earliest position",
             ));
         }
-        SeekTo::Start(InitialPosition::Latest) => SubscriptionChange::SeekToLatest,
-        SeekTo::Start(InitialPosition::Since(unix_ms)) if is_rewind => {
-            SubscriptionChange::RewindToTime(unix_ms)
+        (SeekTo::Start(InitialPosition::Latest), _) => SubscriptionChange::SeekToLatest,
+        (SeekTo::Start(InitialPosition::Since(ms)), SeekKind::Rewind) => {
+            SubscriptionChange::RewindToTime(ms)
         }
-        SeekTo::Start(InitialPosition::Since(unix_ms)) => SubscriptionChange::SeekToTime(unix_ms),
+        (SeekTo::Start(InitialPosition::Since(ms)), _) => SubscriptionChange::SeekToTime(ms),
         _ if sub.topic.member_count().await? > 0 => {
             return Err(HttpError::invalid(
                 "a message id belongs to one partition: reset the cursor of that partition",
             ));
         }
-        id => {
+        (id, _) => {
             sub.stats().await?;
-            let op = if is_rewind {
-                SubscriptionOp::Rewind
-            } else {
-                SubscriptionOp::Seek
-            };
-            return sub.call(op(id)).await;
+            return sub.call(SubscriptionOp::Seek(id, kind)).await;
         }
     };
     sub.change(change).await

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pelton_broker::Properties;
+use pelton_broker::{Properties, REAL_TOPIC_PROPERTY};
 use pelton_wire::{
     Entry, KeyValue, MessageMetadata, SingleMessageMetadata, TopicName, Values, encode_entry,
     push_single,
@@ -186,7 +186,7 @@ fn dead_letter_annotations(annotations: &[u8]) -> Vec<(&str, Cow<'_, str>)> {
         return Vec::new();
     }
     let with_full_name =
-        |(name, value)| match (name == "REAL_TOPIC").then(|| TopicName::parse(value)) {
+        |(name, value)| match (name == REAL_TOPIC_PROPERTY).then(|| TopicName::parse(value)) {
             Some(Ok(topic)) => (name, topic.to_string().into()),
             _ => (name, value.into()),
         };

@@ -8,7 +8,7 @@ use pelton_shard::broker::keys::{may_have_key, stored_hash};
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
     ATTEMPTS_PROPERTY, CHUNK_PROPERTY, ERROR_PROPERTY, EntryState, EntryStatus, LetterSource,
-    Properties, Run, TopicId,
+    Properties, Run, TopicId, given_up_by,
 };
 use serde::{Deserialize, Serialize};
 
@@ -159,9 +159,10 @@ impl Origin {
         let text = |name| Properties::of(annotations).get(name).map(str::to_owned);
         let number = |name| text(name)?.parse::<u32>().ok();
         let redeliveries = number("PELTON_REDELIVERY_COUNT")?;
+        let (topic, subscription) = given_up_by(annotations)?;
         Some(Origin {
-            topic: text("REAL_TOPIC")?,
-            subscription: text("REAL_SUBSCRIPTION")?,
+            topic: topic.to_owned(),
+            subscription: subscription.to_owned(),
             reason: text("PELTON_REASON")?,
             attempts: number(ATTEMPTS_PROPERTY).unwrap_or(redeliveries.saturating_add(1)),
             error: text(ERROR_PROPERTY),

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, Resource, check_name};
+use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, DEAD_LETTER_SUFFIX, Resource, check_name};
 use pelton_shard::partition;
 use pelton_wire::{Domain, TopicName};
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,7 @@ impl TopicPath {
 
     /// Returns `true` if the name ends like the default name of a dead-letter topic.
     pub(crate) fn has_dead_letter_suffix(&self) -> bool {
-        self.name.ends_with("-DLQ")
+        self.name.ends_with(DEAD_LETTER_SUFFIX)
     }
 
     /// Returns the namespace, as `tenant/name`.

@@ -9,7 +9,14 @@ use serde::{Deserialize, Serialize};
 use super::name::{NAME_BYTES_MAX, fnv1a, without_defaults};
 use super::{DeadLetter, Properties};
 
-const SUFFIX: &str = "-DLQ";
+/// The end of the names that a [`LetterSource`] gives to dead-letter topics.
+pub const DEAD_LETTER_SUFFIX: &str = "-DLQ";
+
+/// The property of a dead letter that names the topic or partition from which it comes.
+pub const REAL_TOPIC_PROPERTY: &str = "REAL_TOPIC";
+
+/// The property of a dead letter that names the subscription which gave it up.
+pub const REAL_SUBSCRIPTION_PROPERTY: &str = "REAL_SUBSCRIPTION";
 
 /// The property of a returned letter that names the subscription for which it is meant.
 pub const RETURNED_TO_PROPERTY: &str = "PELTON_RETURNED_TO";
@@ -43,15 +50,14 @@ impl LetterSource {
     /// Returns the source of an entry with these properties, if it is a dead letter.
     #[must_use]
     pub fn of_letter(properties: &[u8]) -> Option<Self> {
-        let all = Properties::of(properties);
-        let (topic, subscription) = all.get("REAL_TOPIC").zip(all.get("REAL_SUBSCRIPTION"))?;
+        let (topic, subscription) = given_up_by(properties)?;
         Some(Self::new(topic, subscription))
     }
 
     /// Returns `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
     #[must_use]
     pub fn default_name(&self) -> String {
-        self.name_with(SUFFIX)
+        self.name_with(DEAD_LETTER_SUFFIX)
     }
 
     /// Returns the name to use if another source owns the default one.
@@ -59,7 +65,10 @@ impl LetterSource {
     pub fn second_name(&self) -> String {
         // No name has a line break, so no two sources give the same text.
         let text = format!("{}\n{}", without_defaults(&self.topic), self.subscription);
-        self.name_with(&format!("-{:016x}{SUFFIX}", fnv1a(text.as_bytes())))
+        self.name_with(&format!(
+            "-{:016x}{DEAD_LETTER_SUFFIX}",
+            fnv1a(text.as_bytes())
+        ))
     }
 
     fn name_with(&self, suffix: &str) -> String {
@@ -69,11 +78,23 @@ impl LetterSource {
     }
 }
 
+/// Returns the topic or partition and the subscription that gave up an entry with these properties, if it is a
+/// dead letter.
+#[must_use]
+pub fn given_up_by(properties: &[u8]) -> Option<(&str, &str)> {
+    let all = Properties::of(properties);
+    Some((
+        all.get(REAL_TOPIC_PROPERTY)?,
+        all.get(REAL_SUBSCRIPTION_PROPERTY)?,
+    ))
+}
+
 /// Returns whether the names are the default ones of a dead-letter topic, or of its subscription.
 #[must_use]
 pub fn is_named_for_letters(topic: &str, subscription: &str) -> bool {
     let parent = split_partition(topic).map_or(topic, |it| it.0);
-    parent.ends_with(SUFFIX) || subscription == DeadLetter::default().initial_subscription
+    parent.ends_with(DEAD_LETTER_SUFFIX)
+        || subscription == DeadLetter::default().initial_subscription
 }
 
 /// Returns whether an entry with these properties was returned to a subscription other than this one.
@@ -81,7 +102,7 @@ pub(crate) fn is_returned_to_another(properties: &[u8], subscription: &str) -> b
     let all = Properties::of(properties);
     // If it fails again, its next letter keeps the property.
     (all.get(RETURNED_TO_PROPERTY)).is_some_and(|it| it != subscription)
-        && all.get("REAL_TOPIC").is_none()
+        && all.get(REAL_TOPIC_PROPERTY).is_none()
 }
 
 /// Returns the partitioned topic's name and the partition number, if this is a partition.

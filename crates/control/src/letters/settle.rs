@@ -11,7 +11,8 @@ use pelton_shard::broker::keys::stored_hash;
 use pelton_shard::broker::storage::{Encoding, Position};
 use pelton_shard::broker::{
     ACK_SET_PROPERTY, ATTEMPTS_PROPERTY, CHUNK_PROPERTY, ERROR_PROPERTY, Letter, LetterSource,
-    Properties, RETURNED_TO_PROPERTY, Request, Run, SubscriptionOp, push_property,
+    Properties, REAL_SUBSCRIPTION_PROPERTY, REAL_TOPIC_PROPERTY, RETURNED_TO_PROPERTY, Request,
+    Run, SubscriptionOp, given_up_by, push_property,
 };
 use pelton_shard::{Caller, ShardCall};
 use pelton_wire::Entry;
@@ -27,8 +28,8 @@ const NO_SOURCE: &str = "the engine has recorded no source for it";
 
 /// The properties that an entry got when it became a dead letter.
 const LETTER_PROPERTIES: [&str; 9] = [
-    "REAL_TOPIC",
-    "REAL_SUBSCRIPTION",
+    REAL_TOPIC_PROPERTY,
+    REAL_SUBSCRIPTION_PROPERTY,
     "ORIGIN_MESSAGE_ID",
     "PELTON_REASON",
     "PELTON_REDELIVERY_COUNT",
@@ -252,10 +253,7 @@ async fn send_back<C: Caller>(
 fn letter_of(run: &Run, slot: u32) -> Result<(Source, Letter), &'static str> {
     let (meta, body) = (run.block.meta(slot), run.block.body(slot));
     let own = Properties::of(run.block.properties(slot));
-    let Some((topic, subscription)) = own.get("REAL_TOPIC").zip(own.get("REAL_SUBSCRIPTION"))
-    else {
-        return Err(NO_SOURCE);
-    };
+    let (topic, subscription) = given_up_by(run.block.properties(slot)).ok_or(NO_SOURCE)?;
     if own.get(CHUNK_PROPERTY).is_some() {
         return Err("it is a chunk; resend its message with a Pulsar client");
     }

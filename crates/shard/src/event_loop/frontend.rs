@@ -3,7 +3,7 @@
 use std::io;
 
 use pelton_broker::storage::Encoding;
-use pelton_broker::{Letter, Letters, Now, Properties};
+use pelton_broker::{Letter, Letters, Now, Properties, REAL_TOPIC_PROPERTY};
 use pelton_ordered::OrderedMap;
 use pelton_wire::{Entry, MessageMetadata, encode_entry};
 
@@ -122,7 +122,7 @@ impl FrontendHost {
 
 fn import_schema(frontend: &mut dyn Frontend, token: u64, letters: &Letters) {
     let letter = &letters.all[0];
-    let origin = Properties::of(&letter.properties).get("REAL_TOPIC");
+    let origin = Properties::of(&letter.properties).get(REAL_TOPIC_PROPERTY);
     let version = schema_version(letter).expect("a held letter has a schema");
     frontend.import_schema(token, origin.unwrap_or_default(), version, &letters.topic);
 }

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use pelton_broker::{Event, Letter, Letters, Now, Properties, Request, ShardOp};
+use pelton_broker::{
+    Event, Letter, Letters, Now, Properties, REAL_SUBSCRIPTION_PROPERTY, REAL_TOPIC_PROPERTY,
+    Request, ShardOp,
+};
 use pelton_metrics::Warning;
 use pelton_sys::log;
 
@@ -138,8 +141,8 @@ impl fmt::Display for GivenUp<'_> {
         write!(
             f,
             "subscription {:?} of topic {:?} gives up entry {position} ({}), and moves it to {:?}",
-            property("REAL_SUBSCRIPTION"),
-            property("REAL_TOPIC"),
+            property(REAL_SUBSCRIPTION_PROPERTY),
+            property(REAL_TOPIC_PROPERTY),
             property("PELTON_REASON"),
             self.topic
         )

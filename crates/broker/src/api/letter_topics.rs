@@ -6,8 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Properties;
 use super::name::{NAME_BYTES_MAX, fnv1a, without_defaults};
-use super::{DeadLetter, Properties};
+use super::policy::DEAD_LETTER_SUBSCRIPTION;
 
 /// The end of the names that a [`LetterSource`] gives to dead-letter topics.
 pub const DEAD_LETTER_SUFFIX: &str = "-DLQ";
@@ -93,8 +94,7 @@ pub fn given_up_by(properties: &[u8]) -> Option<(&str, &str)> {
 #[must_use]
 pub fn is_named_for_letters(topic: &str, subscription: &str) -> bool {
     let parent = split_partition(topic).map_or(topic, |it| it.0);
-    parent.ends_with(DEAD_LETTER_SUFFIX)
-        || subscription == DeadLetter::default().initial_subscription
+    parent.ends_with(DEAD_LETTER_SUFFIX) || subscription == DEAD_LETTER_SUBSCRIPTION
 }
 
 /// Returns whether an entry with these properties was returned to a subscription other than this one.

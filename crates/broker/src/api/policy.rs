@@ -8,6 +8,9 @@ use super::{DeduplicationLimits, IdWindow};
 /// Delays are limited to a year, so that nanoseconds do not overflow.
 const WAIT_MS_MAX: u64 = 365 * 86_400_000;
 
+/// The default of [`DeadLetter::initial_subscription`].
+pub(super) const DEAD_LETTER_SUBSCRIPTION: &str = "dlq";
+
 /// The policy of a topic. It can be changed at any time and takes effect immediately.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -234,7 +237,7 @@ impl Default for DeadLetter {
             max_redeliver_count: 0,
             max_deliveries: 0,
             topic: None,
-            initial_subscription: "dlq".to_owned(),
+            initial_subscription: DEAD_LETTER_SUBSCRIPTION.to_owned(),
         }
     }
 }

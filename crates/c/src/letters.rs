@@ -4,13 +4,14 @@ use std::ffi::c_void;
 use std::mem::MaybeUninit;
 
 use pelton::Topic;
+use pelton::consumers::Jobs;
 use pelton::policy::Letters;
 
 use crate::arguments::{Text, optional_bytes, required};
 use crate::error::{ErrorOut, Failure, call};
 use crate::position::pelton_position;
 use crate::status::pelton_status;
-use crate::steering::list;
+use crate::steering::{list, select};
 use crate::strings::StringOut;
 use crate::topic::pelton_topic;
 
@@ -101,16 +102,11 @@ fn settle(
     (key, position): (Option<&[u8]>, Option<&pelton_position>),
     count: Option<&mut MaybeUninit<u64>>,
 ) -> Result<(), Failure> {
-    let (topic, position) = (&required(topic, "topic")?.0, position.map(Into::into));
-    let letters = match (key, position.as_slice()) {
-        (None, []) => Letters::All,
-        (Some(key), []) => Letters::Key(key),
-        (None, positions) => Letters::At(positions),
-        (Some(_), _) => {
-            return Err(Failure::invalid(format_args!(
-                "give either `key` or `position`"
-            )));
-        }
+    let topic = &required(topic, "topic")?.0;
+    let letters = match select(key, position)? {
+        Jobs::All => Letters::All,
+        Jobs::Key(key) => Letters::Key(key),
+        Jobs::At(position) => Letters::At(&[position]),
     };
     let settled = method(topic, subscription.utf8("subscription")?, letters)?;
     if let Some(out) = count {

@@ -134,16 +134,8 @@ pub unsafe extern "C" fn pelton_topic_retry_now(
             subscription.utf8("subscription")?,
         );
         // SAFETY: the caller vouches for the bytes.
-        let jobs = match (unsafe { optional_bytes(key, key_size, "key") }?, position) {
-            (Some(_), Some(_)) => {
-                return Err(Failure::invalid(format_args!(
-                    "give either `key` or `position`"
-                )));
-            }
-            (None, Some(position)) => Jobs::At(position.into()),
-            (key, None) => key.map_or(Jobs::All, Jobs::Key),
-        };
-        let count = topic.retry_now(name, jobs)?;
+        let key = unsafe { optional_bytes(key, key_size, "key") }?;
+        let count = topic.retry_now(name, select(key, position)?)?;
         if let Some(out) = retried {
             out.write(count);
         }
@@ -175,6 +167,21 @@ pub unsafe extern "C" fn pelton_topic_peek(
     })
 }
 
+/// Returns the jobs that the arguments `key` and `position` select.
+pub(crate) fn select<'a>(
+    key: Option<&'a [u8]>,
+    position: Option<&pelton_position>,
+) -> Result<Jobs<'a>, Failure> {
+    match (key, position) {
+        (None, None) => Ok(Jobs::All),
+        (Some(key), None) => Ok(Jobs::Key(key)),
+        (None, Some(position)) => Ok(Jobs::At(position.into())),
+        (Some(_), Some(_)) => Err(Failure::invalid(format_args!(
+            "give either `key` or `position`"
+        ))),
+    }
+}
+
 /// Returns a page of `Topic::peek` or `Topic::peek_dead_letters` as JSON.
 pub(crate) fn list(
     peek: impl FnOnce(&Topic, &str, Jobs<'_>, Option<PageStart>, usize) -> pelton::Result<Page>,
@@ -186,7 +193,7 @@ pub(crate) fn list(
     let topic = &required(topic, "topic")?.0;
     let (name, out) = (subscription.utf8("subscription")?, required(json, "json")?);
     let from = (from.optional_utf8("from")?).map(|it| options::parse("from", it, parse_start));
-    let jobs = key.map_or(Jobs::All, Jobs::Key);
+    let jobs = select(key, None)?;
     let page = peek(topic, name, jobs, from.transpose()?, count as usize)?;
     let page = json!({"messages": page.messages, "next": page.next.map(format_start)});
     give(Some(out), "json", page)

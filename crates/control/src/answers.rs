@@ -9,7 +9,7 @@ use pelton_shard::{Caller as _, ShardCall, ShardStats, Trace};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::backlog::Jobs;
+use crate::backlog::jobs_of;
 use crate::letters::stores;
 use crate::protocol::{Request, Response};
 use crate::report::overview::{self, Overview};
@@ -118,7 +118,7 @@ impl<'a> Answers<'a> {
                 let found = target
                     .call(&topic, ShardCall::find_topic(topic.clone()))
                     .await?;
-                let jobs = Jobs::of(key.as_deref(), id);
+                let jobs = jobs_of(key.as_deref(), id);
                 let count = retry_now(target, (&topic, found.id), &subscription, jobs).await?;
                 to_json(serde_json::json!({ "retried": count }))
             }

@@ -38,11 +38,6 @@ impl<'a> Jobs<'a> {
         Jobs::Key(key.as_ref())
     }
 
-    /// Selects by the position if there is one, or else by the key.
-    pub(crate) fn of(key: Option<&'a str>, position: Option<Position>) -> Jobs<'a> {
-        position.map_or(key.map_or(Jobs::All, Jobs::key), Jobs::At)
-    }
-
     pub(crate) fn key_hash(self) -> Option<u32> {
         match self {
             Jobs::Key(key) => Some(stored_hash(key)),
@@ -56,6 +51,12 @@ impl<'a> Jobs<'a> {
             Jobs::All | Jobs::Key(_) => None,
         }
     }
+}
+
+/// Selects by the position if there is one, or else by the key.
+// As a method of `Jobs`, it would be part of the library's API.
+pub fn jobs_of(key: Option<&(impl AsRef<[u8]> + ?Sized)>, position: Option<Position>) -> Jobs<'_> {
+    position.map_or(key.map_or(Jobs::All, Jobs::key), Jobs::At)
 }
 
 /// The place at which a [`Page`] begins. It stays valid while messages come and go, and after a restart.

@@ -11,7 +11,7 @@ use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION, LetterSource};
 use serde::{Deserialize, Serialize};
 
-use crate::backlog::{Jobs, Origin, PageReader, PageStart, PeekedMessage};
+use crate::backlog::{Origin, PageReader, PageStart, PeekedMessage, jobs_of};
 
 /// The most messages that are shown of one subscription.
 pub const COUNT_MAX: u32 = 1_000;
@@ -136,8 +136,7 @@ pub(super) async fn backlogs_from<C: Caller>(
     query: &Query,
     source: Option<LetterSource>,
 ) -> Result<Vec<Backlog>, C::Error> {
-    let jobs = (query.id.map(Jobs::At)).or(query.key.as_deref().map(Jobs::Key));
-    let (jobs, from, count) = (jobs.unwrap_or(Jobs::All), query.from, query.count);
+    let jobs = jobs_of(query.key.as_deref(), query.id);
     let id = caller
         .call(topic, ShardCall::find_topic(topic.to_owned()))
         .await?
@@ -155,12 +154,12 @@ pub(super) async fn backlogs_from<C: Caller>(
         None => sizes
             .retain(|it, _| it != COMPACTION_SUBSCRIPTION && !it.starts_with(ADMIN_READER_PREFIX)),
     }
-    let count = count.min(COUNT_MAX);
+    let count = query.count.min(COUNT_MAX);
     let (mut reader, mut all) = (PageReader::new(count as usize), Vec::new());
     reader.source = source;
     for (subscription, backlog_messages) in sizes {
         let start = PageStart {
-            position: from,
+            position: query.from,
             ..PageStart::default()
         };
         reader

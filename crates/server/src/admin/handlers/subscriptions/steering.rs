@@ -1,6 +1,6 @@
 //! Pauses, the limits of single keys, and retries on demand.
 
-use pelton_control::backlog::Jobs;
+use pelton_control::backlog::jobs_of;
 use pelton_control::retry;
 use pelton_shard::broker::{KeyChange, Pause};
 use serde::de::DeserializeOwned;
@@ -50,17 +50,14 @@ pub(in crate::admin) async fn change_key(sub: Subscription<'_>, change: KeyChang
 
 pub(in crate::admin) async fn retry_now(sub: Subscription<'_>) -> Result {
     let (cx, name) = (sub.topic.cx, &sub.topic.path.name);
-    let key = cx.request().text("key")?;
-    let jobs = match (cx.request().query("id")?, &key) {
-        (Some(_), Some(_)) => {
-            return Err(HttpError::invalid("give either the parameter id or key"));
-        }
-        (Some(id), None) => Jobs::At(
-            (id.parse())
-                .map_err(|_| HttpError::invalid(format!("id {id:?} is not LEDGER:ENTRY")))?,
-        ),
-        (None, key) => key.as_ref().map_or(Jobs::All, Jobs::key),
-    };
+    let (key, id) = (cx.request().text("key")?, cx.request().query("id")?);
+    if key.is_some() && id.is_some() {
+        return Err(HttpError::invalid("give either the parameter id or key"));
+    }
+    let position = id.map(|id| {
+        (id.parse()).map_err(|_| HttpError::invalid(format!("id {id:?} is not LEDGER:ENTRY")))
+    });
+    let jobs = jobs_of(key.as_deref(), position.transpose()?);
     let id = sub.topic.find().await?.1.id;
     let count = retry::retry_now(cx, (name, id), &sub.name, jobs).await?;
     Ok(response::json(json!({ "retried": count })))

@@ -201,10 +201,9 @@ impl PageReader {
             let most = self.room().min(only.map_or(READ_ENTRIES_MAX, |_| 1)) as u32;
             let read =
                 ShardCall::read_backlog(id, subscription, start.position, most, jobs.key_hash());
-            let entries = caller.call(topic, read).await?;
-            let slots = (entries.runs.iter())
-                .flat_map(|run| (0..run.count).map(move |it| (run, run.first_slot + it)));
-            for ((run, slot), status) in slots.zip(entries.statuses) {
+            let mut entries = caller.call(topic, read).await?;
+            let statuses = std::mem::take(&mut entries.statuses);
+            for ((run, slot), status) in entries.slots().zip(statuses) {
                 self.page.next = self.add((run, slot), status, jobs, start);
                 if self.page.next.is_some() {
                     return Ok(());

@@ -127,8 +127,7 @@ impl Settlement {
         loop {
             let read = ShardCall::read_backlog(found.id, name, from, u32::MAX, key_hash);
             let entries = caller.call(topic, read).await?;
-            let chosen = (entries.runs.iter())
-                .flat_map(|run| (0..run.count).map(move |it| (run, run.first_slot + it)))
+            let chosen = (entries.slots())
                 .filter(|(run, slot)| Some(run.block.position(*slot)) <= last)
                 .filter(|(run, slot)| self.take(Stored::at(&run.block, *slot), store));
             let chosen = Vec::from_iter(chosen);

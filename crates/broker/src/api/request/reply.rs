@@ -186,6 +186,13 @@ pub struct Entries {
     pub next: Option<Position>,
 }
 
+impl Entries {
+    /// Returns the run and the slot of each entry, in order.
+    pub fn slots(&self) -> impl Iterator<Item = (&Run, u32)> {
+        (self.runs.iter()).flat_map(|run| (0..run.count).map(move |it| (run, run.first_slot + it)))
+    }
+}
+
 /// The end of a topic and a subscription's position. Unknown values are `None`.
 #[derive(Clone, Copy, Debug)]
 pub struct LastPosition {

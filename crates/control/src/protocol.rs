@@ -97,6 +97,19 @@ pub enum Request {
     },
 }
 
+/// Checks that a position, which the user has given as `what`, is meant for only one of a topic's `members`.
+///
+/// # Errors
+/// Fails if the topic has several partitions.
+pub fn check_one_partition(topic: &str, members: &[String], what: &str) -> Result<(), String> {
+    match members {
+        [first, _, ..] => Err(format!(
+            "{topic} has partitions, and {what} belongs to one; name it, such as {first}"
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// The target of a [`Request::Rewind`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Past {

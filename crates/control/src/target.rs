@@ -15,6 +15,8 @@ use pelton_shard::{
 };
 use pelton_wire::{Namespace, TopicName};
 
+use crate::protocol::check_one_partition;
+
 /// This many topics are asked about at once. The thread then wakes less often, and a turn stays short.
 const BATCH_TOPICS: usize = 16;
 
@@ -189,11 +191,8 @@ impl Target {
         subscription: &str,
         to: InitialPosition,
     ) -> Result<(), String> {
-        let members = self.members(topic);
-        if let (InitialPosition::At(_), [first, _, ..]) = (to, &members[..]) {
-            return Err(format!(
-                "{topic} has partitions, and an id belongs to one; name it, such as {first}"
-            ));
+        if let InitialPosition::At(_) = to {
+            check_one_partition(topic, &self.members(topic), "an id")?;
         }
         let rewind = SubscriptionOp::Seek(to.into(), SeekKind::Rewind);
         self.change(topic, subscription, rewind).await

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
-use pelton_control::protocol::Request;
+use pelton_control::protocol::{Request, check_one_partition};
 use pelton_control::report::letters::Task;
 use pelton_control::report::peek::{Backlog, Content, Message, Query};
 use pelton_load::text::printable;
@@ -25,27 +25,24 @@ pub(crate) fn run(args: &Peek) -> Result<(), CliError> {
         id: args.id,
         from: args.from,
     };
-    let requests =
-        match &args.subscription {
-            Some(name) if args.dead_letters => vec![Request::DeadLetters {
-                topic: args.topic.clone(),
-                subscription: name.clone(),
-                task: Task::Peek(query),
-            }],
-            only => Vec::from_iter(source.members(&args.topic)?.into_iter().map(|topic| {
-                Request::Peek {
-                    topic,
-                    subscription: only.clone(),
-                    query: query.clone(),
-                }
-            })),
-        };
-    if let (Some(_), [Request::Peek { topic, .. }, _, ..]) = (args.from, &requests[..]) {
-        return Err(CliError::Usage(format!(
-            "{} has partitions, and --from belongs to one; name it, such as {topic}",
-            args.topic
-        )));
-    }
+    let requests = match &args.subscription {
+        Some(name) if args.dead_letters => vec![Request::DeadLetters {
+            topic: args.topic.clone(),
+            subscription: name.clone(),
+            task: Task::Peek(query),
+        }],
+        only => {
+            let members = source.members(&args.topic)?;
+            if args.from.is_some() {
+                check_one_partition(&args.topic, &members, "--from").map_err(CliError::Usage)?;
+            }
+            Vec::from_iter(members.into_iter().map(|topic| Request::Peek {
+                topic,
+                subscription: only.clone(),
+                query: query.clone(),
+            }))
+        }
+    };
     let mut all = Vec::new();
     for request in &requests {
         all.extend(source.get::<Vec<Backlog>>(request)?);

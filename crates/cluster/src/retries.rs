@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pelton_shard::broker::storage::PATIENCE_SECONDS;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::Error;
 
-/// A request keeps failing once it has failed for this long. An election in NATS takes up to 9 s.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(PATIENCE_SECONDS as u64);
 
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -112,7 +112,7 @@ pub use shared_tail::{
     Appender, AtCursor, LEASES_MAX, LeaseReader, PoolLease, PoolReader, ReadLease,
     SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,
 };
-pub use stats::LogStats;
+pub use stats::{LogStats, PATIENCE_SECONDS};
 pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};
 pub use topic::ids::clock_step::ClockStep;

@@ -80,8 +80,10 @@ pub struct LogStats {
     pub failing_until_ns: u64,
 }
 
-/// A request keeps failing once it has failed for this long.
-const PATIENCE_NS: u64 = 10_000_000_000;
+/// A request keeps failing once it has failed for this long. That holds for the disk, the catalog and a cluster's
+/// services, and so it must outlast an election in NATS, which takes up to 9 s.
+pub const PATIENCE_SECONDS: u32 = 10;
+const PATIENCE_NS: u64 = PATIENCE_SECONDS as u64 * 1_000_000_000;
 /// The time for a retry to start and to fail.
 const ATTEMPT_NS: u64 = 10_000_000_000;
 

@@ -3,8 +3,10 @@
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A round of retries runs once a second, so this is the patience that other requests get.
-const ROUNDS_MAX: u32 = 10;
+use pelton_shard::broker::storage::PATIENCE_SECONDS;
+
+/// A round of retries runs once a second.
+const ROUNDS_MAX: u32 = PATIENCE_SECONDS;
 
 /// Counts the consecutive rounds of retries in which something has failed.
 #[derive(Debug, Default)]

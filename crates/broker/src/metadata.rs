@@ -223,13 +223,7 @@ impl Metadata {
         self.engine_rate = rate;
         let value = serde_json::to_vec(&rate).expect("numbers serialize to JSON");
         let writes = vec![(DISPATCH_RATE_KEY.to_owned(), Some(value))];
-        self.begin(
-            id,
-            ENGINE_NAME,
-            writes,
-            Change::DispatchRate(rate),
-            Written::Nothing,
-        )
+        self.write(id, ENGINE_NAME, writes, Change::DispatchRate(rate))
     }
 
     /// Reserves a key for an incoming copy, so that no other topic gets it even if the copy is
@@ -237,13 +231,7 @@ impl Metadata {
     pub(crate) fn reserve_import(&mut self, id: RequestId, head: Box<CopyHead>) -> Effect {
         let name = head.name.clone();
         let change = Change::BeginImport(TopicKey(self.new_key()), head);
-        self.begin(
-            id,
-            &name,
-            vec![self.next_key_write()],
-            change,
-            Written::Nothing,
-        )
+        self.write(id, &name, vec![self.next_key_write()], change)
     }
 
     /// Makes the requests of a topic wait while its record is written, by this shard or another.

@@ -198,7 +198,7 @@ impl Broker {
         let (entries, messages, _) = subs[id].counters().delivered();
         subs[id].dispatch(&mut pass, cx);
         #[cfg(debug_assertions)]
-        subs[id].assert_charged(&pass, (entries, messages));
+        pass.assert_charged(subs[id].counters(), (entries, messages));
         if pass.refused.is_some()
             && let Some(allowance) = pass.allowance.as_ref().filter(|it| it.is_spent())
         {

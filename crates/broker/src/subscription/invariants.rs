@@ -6,6 +6,7 @@ use std::sync::atomic::{Ordering, fence};
 use pelton_flow::{Entries, Messages};
 
 use super::cursor::window::State;
+use super::observe::stats::Stats;
 use super::{Pass, Subscription};
 use crate::context::Ctx;
 
@@ -19,6 +20,24 @@ struct Census {
     replay: u64,
     redelivery_delay: u64,
     delivery_delay: u64,
+}
+
+impl Pass {
+    /// Asserts that it has charged the rate limits for the messages that were delivered since `before`.
+    pub(crate) fn assert_charged(&self, stats: &Stats, before: (Entries, Messages)) {
+        if let Some(allowance) = &self.allowance {
+            let (entries, messages, _) = stats.delivered();
+            let delivered = match allowance.is_per_entry() {
+                true => entries.0.wrapping_sub(before.0.0),
+                false => messages.0.wrapping_sub(before.1.0),
+            };
+            assert_eq!(
+                allowance.spent_messages(),
+                delivered,
+                "a delivery is charged to the rate limits"
+            );
+        }
+    }
 }
 
 impl Subscription {
@@ -43,22 +62,6 @@ impl Subscription {
         let taken = held_end.max(self.assert_acks_are_taken(acks, cx));
         cx.log.invariants().assert_taken(self.slot(), taken);
         steps + self.ports().len() as u64
-    }
-
-    /// Asserts that a pass has charged the rate limits for the messages that were delivered since `before`.
-    pub(crate) fn assert_charged(&self, pass: &Pass, before: (Entries, Messages)) {
-        if let Some(allowance) = &pass.allowance {
-            let (entries, messages, _) = self.stats.delivered();
-            let delivered = match allowance.is_per_entry() {
-                true => entries.0.wrapping_sub(before.0.0),
-                false => messages.0.wrapping_sub(before.1.0),
-            };
-            assert_eq!(
-                allowance.spent_messages(),
-                delivered,
-                "a delivery is charged to the rate limits"
-            );
-        }
     }
 
     /// Asserts that each entry is counted by the one part that its state names. Returns the end of the held ones.

@@ -32,6 +32,12 @@ fn packs(root: &Path) -> Vec<PathBuf> {
     Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|it| it == "pack")))
 }
 
+/// Makes the space of deleted files count as free, which btrfs does only after a sync.
+pub(crate) fn sync(root: &Path) {
+    let synced = Command::new("sync").arg("-f").arg(root).status();
+    assert!(synced.expect("it runs").success());
+}
+
 /// Returns the size of the file system and its free bytes.
 fn space(root: &Path) -> (u64, u64) {
     let output = Command::new("stat")
@@ -45,18 +51,21 @@ fn space(root: &Path) -> (u64, u64) {
 
 /// Leaves `room_bytes` outside the margin.
 pub(crate) fn fill_except(root: &Path, room_bytes: u64) {
-    // btrfs counts the space of deleted files only after a sync.
-    let synced = Command::new("sync").arg("-f").arg(root).status();
-    assert!(synced.expect("it runs").success());
+    sync(root);
     let (total, free) = space(root);
     let balloon = std::fs::OpenOptions::new().write(true).open(fill(root));
     let balloon = balloon.expect("it exists");
     // Root can also fill the blocks that ext4 reserves for it, which do not count as free.
-    let bytes = balloon.metadata().expect("it exists").len().min(free) - room_bytes - total / 20;
-    balloon
-        .set_len(bytes)
-        .and_then(|()| balloon.sync_all())
-        .expect("it shrinks");
+    let mut bytes = balloon.metadata().expect("it exists").len().min(free);
+    let wanted = room_bytes + total / 20;
+    let mut missing = wanted;
+    // btrfs may have set space aside for metadata while it was filled, so one step can leave too little.
+    while missing >= 1 << 20 {
+        bytes -= missing;
+        balloon.set_len(bytes).expect("it shrinks");
+        sync(root);
+        missing = wanted.saturating_sub(space(root).1);
+    }
 }
 
 /// The messages that the checked subscription must have.

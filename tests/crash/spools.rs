@@ -13,7 +13,7 @@ use pelton::{Builder, Durability, Engine, Sender};
 use crate::child::{SEGMENT_BYTES, SUBSCRIPTION, TOPIC, Workload, number, payload, subscribe};
 use crate::faults::{DEADLINE, fill, limited_dir};
 use crate::first_message::FirstMessage;
-use crate::full::{fill_except, folder};
+use crate::full::{fill_except, folder, sync};
 use crate::full_tail::copy_without_spares;
 use crate::lives::Storage;
 use crate::power::{LoopDisk, Tmpfs};
@@ -276,6 +276,7 @@ fn full_disk_has_no_spool_near_its_margin() {
         assert_eq!(spooled(&program.engine), 0);
         assert_eq!(spool_files(&root.join("data")), [] as [PathBuf; 0]);
         fs::remove_file(root.join("balloon")).expect("it exists");
+        sync(root);
         until_spooled(&program.engine, || {
             program.store(&mut next);
             // The next attempt comes after a second, and the disk must last until then.

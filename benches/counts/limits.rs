@@ -61,7 +61,7 @@ fn pass(scopes: &mut Scopes, entries: u64) {
         ],
         throttle: &mut scopes.throttle,
     };
-    limiter.claim();
+    limiter.contend();
     let mut allowance = limiter.open(scopes.now_ns, Terms::default());
     let mut budget = Budget::new(1 << 20, Entries(entries), Bytes(5 << 20)).with_tokens(&allowance);
     while budget

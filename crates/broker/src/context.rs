@@ -119,7 +119,7 @@ impl Ctx {
         }
     }
 
-    /// Calls `change` with the room for ids, and then claims their memory.
+    /// Calls `change` with the room for ids, and then tells the log what memory they need.
     #[inline]
     pub(crate) fn change_ids<T>(
         &mut self,
@@ -141,15 +141,15 @@ impl Ctx {
     /// Returns whether tracking or ids hold memory, so that their rooms have to follow the backlog and deliveries.
     #[inline]
     pub(crate) fn has_state(&self) -> bool {
-        self.tracking.claim() > 0 || self.ids.bytes() > 0
+        self.tracking.needed_bytes() > 0 || self.ids.bytes() > 0
     }
 
-    /// Claims the memory of tracking and ids from the log, and gives each of them what the other uses leave.
+    /// Tells the log what memory tracking and ids need, and gives each of them what the other uses leave.
     #[inline(never)]
     pub(crate) fn share_memory(&mut self) {
-        let rooms = self.log.claim_state(StateBytes {
-            tracking: self.tracking.claim(),
-            ids: self.ids.claim(),
+        let rooms = self.log.set_state_needs(StateBytes {
+            tracking: self.tracking.needed_bytes(),
+            ids: self.ids.needed_bytes(),
         });
         self.ids.set_room(rooms.ids, &mut self.scheduler);
         for slot in self.tracking.set_room(rooms.tracking) {

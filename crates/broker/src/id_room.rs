@@ -115,7 +115,7 @@ impl IdRoom {
     }
 
     /// Returns the bytes that other uses must leave, so that the present ids do not fill the room.
-    pub(crate) fn claim(&self) -> u64 {
+    pub(crate) fn needed_bytes(&self) -> u64 {
         (self.needed_size().min(self.limit) * ID_MEMORY_BYTES).max(self.bytes)
     }
 

@@ -64,23 +64,23 @@ impl Tracking {
 
     /// Returns the bytes that other uses must leave. They include the reserve, so that no subscription has to
     /// wait for what it holds already.
-    pub(crate) fn claim(&self) -> u64 {
-        self.claim_of_entries() + self.used.overrides
+    pub(crate) fn needed_bytes(&self) -> u64 {
+        self.needed_by_entries() + self.used.overrides
     }
 
-    fn claim_of_entries(&self) -> u64 {
+    fn needed_by_entries(&self) -> u64 {
         let used = self.used.total();
         (2 * used).min(self.limit).max(used)
     }
 
-    /// Sets the room to the `bytes` that other uses leave, without giving up any that are claimed. Returns the
+    /// Sets the room to the `bytes` that other uses leave, without giving up any that are needed. Returns the
     /// topics that may have room now.
     #[must_use = "their subscriptions wait until they are scheduled"]
     pub(crate) fn set_room(&mut self, bytes: u64) -> OrderedSet<TopicSlot> {
         self.offered = bytes.min(self.limit);
         // A restart or a move can bring more overrides than their half.
         let left = self.offered - self.used.overrides.min(self.offered / 2);
-        let room = left.max(self.room.min(self.claim_of_entries()));
+        let room = left.max(self.room.min(self.needed_by_entries()));
         match room > std::mem::replace(&mut self.room, room) {
             true => std::mem::take(&mut self.waiting),
             false => OrderedSet::new(),
@@ -183,7 +183,7 @@ mod tests {
             overrides,
         };
         drop(tracking.replace(Charge::default(), charge));
-        assert_eq!(tracking.claim(), overrides + (2 << 20));
+        assert_eq!(tracking.needed_bytes(), overrides + (2 << 20));
         for (offered, room) in [(64, 43), (8, 4)] {
             drop(tracking.set_room(offered << 20));
             assert_eq!(tracking.memory(), (1 << 20, room << 20));

@@ -32,7 +32,7 @@ pub(crate) struct UnackedLimit {
 }
 
 /// The unacked messages with which a topic has left its shard. The next shard cannot count them
-/// itself, because workers may claim a pool's offers meanwhile.
+/// itself, because workers may take a pool's offers meanwhile.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Migrated(i64);
 

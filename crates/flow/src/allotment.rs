@@ -13,9 +13,9 @@
 //! # let (mut scope, mut requester, mut now_ns) = (Scope::default(), Requester::default(), 0);
 //! # scope.set(0, Limits { messages: Some(rate.allotted()), bytes: None });
 //! // Each shard:
-//! let claimants = scope.claimants() + 1;
+//! let contenders = scope.contenders() + 1;
 //! let bucket = scope.bucket_mut(Unit::Messages);
-//! if let Some(ask) = requester.poll(now_ns, bucket, claimants) {
+//! if let Some(ask) = requester.poll(now_ns, bucket, contenders) {
 //!     coordinator.on_request(now_ns, 1, ask); // by way of the mesh, if that is another shard
 //! }
 //! // The shard with the coordinator, which also wakes at `coordinator.next_deadline_ns()`:
@@ -30,13 +30,13 @@
 //! An allotment is taken from the bucket when it is granted, so over any window T all shards together
 //! deliver at most `rate * T + capacity + sum over shards of (one allotment + one entry - 1)`: the
 //! allotments held when the window began, and the debt of each shard at its end. One allotment is the
-//! shard's share, by claimants, of the tokens generated in `allotment_ms`, and at least one
+//! shard's share, by contenders, of the tokens generated in `allotment_ms`, and at least one
 //! token.
 //!
 //! # Fairness
 //!
 //! A shard's debt is tokens that it got beyond its allotments. So the coordinator sums allotments and debt per
-//! claimant, and serves the shard with the lowest sum first.
+//! contender, and serves the shard with the lowest sum first.
 
 use std::collections::VecDeque;
 
@@ -50,7 +50,7 @@ const UNUSED_MAX_NS: u64 = 100_000_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllotmentRequest {
     /// Dispatchers that need tokens, which determines the shard's share. Zero requests no allotment.
-    pub claimants: u32,
+    pub contenders: u32,
     /// Tokens it spent beyond its allotments, one entry at most.
     pub debt: u64,
     /// Unused tokens that the shard returns.
@@ -71,9 +71,9 @@ pub struct Allotment {
 pub struct Coordinator {
     bucket: TokenBucket,
     allotment_ns: u64,
-    /// Claimants per shard, as of its last request.
-    claimants: Vec<u32>,
-    /// The tokens that each shard has had per claimant.
+    /// Contenders per shard, as of its last request.
+    contenders: Vec<u32>,
+    /// The tokens that each shard has had per contender.
     served: Vec<f64>,
     /// When each shard was last granted an allotment.
     allotted_ns: Vec<u64>,
@@ -91,7 +91,7 @@ impl Coordinator {
         Self {
             bucket: TokenBucket::default(),
             allotment_ns: u64::from(allotment_ms) * 1_000_000,
-            claimants: vec![0; shards],
+            contenders: vec![0; shards],
             served: vec![0.0; shards],
             allotted_ns: vec![0; shards],
             granted_at: 0.0,
@@ -131,17 +131,17 @@ impl Coordinator {
         self.bucket.refund(ask.returned);
         self.bucket.debit(ask.debt);
         let at = shard as usize;
-        let before = std::mem::replace(&mut self.claimants[at], ask.claimants);
-        let per_claimant = |tokens: u64| tokens as f64 / f64::from(before.max(1));
+        let before = std::mem::replace(&mut self.contenders[at], ask.contenders);
+        let per_contender = |tokens: u64| tokens as f64 / f64::from(before.max(1));
         // A busy shard misses turns while its allotment and its next request are in transit, and may
-        // make up for a burst of them. An idle one has no claim to what others took meanwhile.
+        // make up for a burst of them. An idle one has no right to what others took meanwhile.
         let is_busy = now_ns < self.allotted_ns[at].saturating_add(UNUSED_MAX_NS) && before > 0;
         let missed = if is_busy { self.bucket.capacity() } else { 0 };
-        let served = self.served[at].max(self.granted_at - per_claimant(missed));
-        self.served[at] = served + per_claimant(ask.debt) - per_claimant(ask.returned);
+        let served = self.served[at].max(self.granted_at - per_contender(missed));
+        self.served[at] = served + per_contender(ask.debt) - per_contender(ask.returned);
         // A request for no allotment is answered at once.
         let key =
-            |shard: u32| (self.claimants[shard as usize] > 0).then(|| self.served[shard as usize]);
+            |shard: u32| (self.contenders[shard as usize] > 0).then(|| self.served[shard as usize]);
         let place = self.pending.partition_point(|it| key(it.0) <= key(shard));
         self.pending.insert(place, (shard, ask.debt));
     }
@@ -160,7 +160,7 @@ impl Coordinator {
             self.allotted_ns[shard as usize] = now_ns;
             let served = &mut self.served[shard as usize];
             self.granted_at = self.granted_at.max(*served);
-            *served += part as f64 / f64::from(self.claimants[shard as usize]);
+            *served += part as f64 / f64::from(self.contenders[shard as usize]);
         }
         Some((
             shard,
@@ -186,19 +186,19 @@ impl Coordinator {
         self.bucket.tokens()
     }
 
-    /// Returns the allotment size for `shard`, or 0 if there is no limit or no claimant.
+    /// Returns the allotment size for `shard`, or 0 if there is no limit or no contender.
     fn allotment_size(&self, shard: u32) -> u64 {
         let Some(rate) = self.bucket.rate() else {
             return 0;
         };
-        let mine = u128::from(self.claimants[shard as usize]);
+        let mine = u128::from(self.contenders[shard as usize]);
         if mine == 0 {
             return 0;
         }
         let all: u128 = self
-            .claimants
+            .contenders
             .iter()
-            .map(|&claimants| u128::from(claimants))
+            .map(|&contenders| u128::from(contenders))
             .sum();
         // Below 2^63 * 2^52, and the quotient is scaled by a part of at most 1.
         let per_allotment =
@@ -225,22 +225,22 @@ impl Requester {
         &mut self,
         now_ns: u64,
         bucket: &mut TokenBucket,
-        claimants: u32,
+        contenders: u32,
     ) -> Option<AllotmentRequest> {
         if self.asked || !bucket.is_on() {
             return None;
         }
         let tokens = bucket.tokens();
-        if tokens != self.unused || claimants > 0 {
+        if tokens != self.unused || contenders > 0 {
             self.unused = tokens;
             self.unused_since_ns = now_ns;
         }
         let debt = tokens.min(0).unsigned_abs();
         let half_left = tokens <= (self.last_allotment / 2).cast_signed();
-        if debt > 0 || (claimants > 0 && half_left) {
+        if debt > 0 || (contenders > 0 && half_left) {
             self.asked = true;
             return Some(AllotmentRequest {
-                claimants,
+                contenders,
                 debt,
                 returned: 0,
             });
@@ -250,7 +250,7 @@ impl Requester {
             let returned = tokens.unsigned_abs();
             bucket.debit(returned);
             return Some(AllotmentRequest {
-                claimants: 0,
+                contenders: 0,
                 debt: 0,
                 returned,
             });

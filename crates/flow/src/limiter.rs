@@ -15,7 +15,7 @@
 //!     scopes: [&mut engine, &mut topic, &mut subscription],
 //!     throttle: &mut throttle,
 //! };
-//! limiter.claim(); // when the dispatcher is scheduled
+//! limiter.contend(); // when the dispatcher is scheduled
 //!
 //! let mut allowance = limiter.open(now_ns, Terms::default());
 //! let mut budget = Budget::new(1000, Entries(100), Bytes(5 << 20)).with_tokens(&allowance);
@@ -90,7 +90,7 @@ pub struct Terms {
 pub struct Allowance {
     messages: i64,
     bytes: i64,
-    /// None without other claimants.
+    /// None without other contenders.
     step: Option<Step>,
     per_entry: bool,
     /// Whether a refusal before anything is admitted would count as an event.
@@ -283,13 +283,13 @@ impl Allowance {
 }
 
 impl Limiter<'_> {
-    /// Registers the dispatcher as a claimant. A scope with several claimants limits each pass to
+    /// Registers the dispatcher as a contender. A scope with several contenders limits each pass to
     /// one step, so that the first cannot drain it (apache/pulsar#25061).
-    pub fn claim(&mut self) {
+    pub fn contend(&mut self) {
         for kind in ScopeKind::ALL {
-            if self.scopes[kind as usize].is_on() && !self.throttle.claimed.contains(kind) {
-                self.throttle.claimed.insert(kind);
-                self.scopes[kind as usize].claimants += 1;
+            if self.scopes[kind as usize].is_on() && !self.throttle.contended.contains(kind) {
+                self.throttle.contended.insert(kind);
+                self.scopes[kind as usize].contenders += 1;
             }
         }
     }
@@ -321,7 +321,7 @@ impl Limiter<'_> {
             if terms.bypass_queue {
                 continue;
             }
-            if scope.claimants > u32::from(self.throttle.claimed.contains(kind)) {
+            if scope.contenders > u32::from(self.throttle.contended.contains(kind)) {
                 let (messages, bytes) = scope.step();
                 step = (step.0.min(messages), step.1.min(bytes));
             }
@@ -422,16 +422,16 @@ impl Limiter<'_> {
         self.scopes.iter().filter_map(|scope| scope.wake())
     }
 
-    /// Removes the dispatcher's queue entry and claims when it closes, migrates or waits for reads.
+    /// Removes the dispatcher from the queue and from the contenders when it closes, migrates or waits for reads.
     /// Its counters are kept and throttled time keeps accruing. Call [`Limiter::wakes`] afterwards.
     pub fn leave(&mut self) {
         self.leave_queue();
         self.throttle.saved_turns = Scopes::default();
         self.throttle.step_left = None;
         for kind in ScopeKind::ALL {
-            if self.throttle.claimed.contains(kind) {
-                self.throttle.claimed.remove(kind);
-                self.scopes[kind as usize].claimants -= 1;
+            if self.throttle.contended.contains(kind) {
+                self.throttle.contended.remove(kind);
+                self.scopes[kind as usize].contenders -= 1;
             }
         }
     }
@@ -465,12 +465,12 @@ impl Limiter<'_> {
         }
     }
 
-    /// Returns whether a scope has limited a pass in steps and has other claimants.
+    /// Returns whether a scope has limited a pass in steps and has other contenders.
     fn is_contended(&self, kind: ScopeKind, allowance: &Allowance) -> bool {
-        let own = u32::from(self.throttle.claimed.contains(kind));
+        let own = u32::from(self.throttle.contended.contains(kind));
         allowance.step.is_some()
             && allowance.buckets.limits(kind)
-            && self.scopes[kind as usize].claimants > own
+            && self.scopes[kind as usize].contenders > own
     }
 
     /// Returns the buckets with less than one token.
@@ -499,7 +499,7 @@ impl Limiter<'_> {
     /// There are two questions. Is its turn over, so that it goes to the back of the queue, or was
     /// it only interrupted? And which scope stops it now? It waits in that scope's queue alone.
     fn requeue(&mut self, allowance: &Allowance) -> bool {
-        self.claim();
+        self.contend();
         let had_turn_at = self.throttle.queued.filter(|&kind| self.is_its_turn(kind));
         // A turn is over when the step has ended it. One that ran out of tokens in the middle of
         // its step resumes after the refill. Otherwise the dispatcher that is served at the end of

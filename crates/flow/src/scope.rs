@@ -71,7 +71,7 @@ pub struct Scope {
     /// The virtual time at which the current turn began. No waiter's is earlier.
     virtual_ns: f64,
     /// Dispatchers that are scheduled or waiting.
-    pub(crate) claimants: u32,
+    pub(crate) contenders: u32,
 }
 
 /// A dispatcher's use of a contended scope.
@@ -150,8 +150,8 @@ impl Scope {
 
     /// Returns the number of dispatchers that want tokens of this scope, the waiting ones included.
     #[must_use]
-    pub fn claimants(&self) -> u32 {
-        self.claimants
+    pub fn contenders(&self) -> u32 {
+        self.contenders
     }
 
     pub(crate) fn refill(&mut self, now_ns: u64) {

@@ -66,7 +66,7 @@ pub struct Throttle {
     /// rate whatever the size of their entries.
     pub(crate) shares: [Share; 3],
     /// The scopes that count it among the dispatchers that want tokens.
-    pub(crate) claimed: Scopes,
+    pub(crate) contended: Scopes,
 }
 
 impl Throttle {
@@ -118,7 +118,7 @@ impl Throttle {
 
     pub(crate) fn is_idle(&self) -> bool {
         self.queued.is_none()
-            && self.claimed == Scopes::default()
+            && self.contended == Scopes::default()
             && self.since_ns.iter().all(Option::is_none)
     }
 

@@ -164,7 +164,7 @@ impl Timings {
 
     /// Records that the application starts on an entry that was delivered earlier.
     #[inline(always)]
-    pub fn on_claim(&self, ordinal: u64, now_ns: impl FnOnce() -> u64) {
+    pub fn on_take(&self, ordinal: u64, now_ns: impl FnOnce() -> u64) {
         if self.may_time(ordinal, 1) {
             self.set_taken(ordinal, now_ns());
         }

@@ -1,4 +1,4 @@
-//! The two words by which threads share a [`Block`](crate::Block): a cell and a claim counter.
+//! The two words by which threads share a [`Block`](crate::Block): a cell and a revocable cursor.
 //!
 //! All parties modify the same word, so neither protocol needs a fence.
 

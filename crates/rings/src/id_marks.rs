@@ -4,7 +4,7 @@
 //! slot until its owner releases it. Each bucket counts the marks that have passed it, so a search ends at the first
 //! that none has passed.
 //!
-//! A thread first claims a slot, and then looks for the same fingerprint in the others. So of two threads with
+//! A thread first occupies a slot, and then looks for the same fingerprint in the others. So of two threads with
 //! the same id, at least one sees the other and gives up. Both may, and different ids can have the same
 //! fingerprint. A failure therefore says only that the id *may* be a duplicate.
 //!
@@ -142,7 +142,7 @@ impl IdMarks {
 
     /// Fills an empty slot of one of the next `probes` buckets, if `fill` succeeds.
     #[inline(always)]
-    fn claim(
+    fn occupy(
         &self,
         id: [u64; 2],
         probes: usize,
@@ -180,8 +180,8 @@ impl IdMarks {
     #[inline(always)]
     #[must_use]
     pub fn try_mark(&self, id: [u64; 2]) -> Option<Mark> {
-        let mark = self.claim(id, PROBES_MAX, IdMarks::race)?;
-        // Of two threads that have claimed slots, the later at this fence sees the claim of the other.
+        let mark = self.occupy(id, PROBES_MAX, IdMarks::race)?;
+        // Of two threads that have occupied slots, the later at this fence sees the slot of the other.
         fence(Ordering::SeqCst);
         let other = self.search(id, |it| match it == mark {
             true => ControlFlow::Continue(()),
@@ -199,14 +199,14 @@ impl IdMarks {
     #[inline]
     #[must_use]
     pub fn add(&self, id: [u64; 2]) -> Option<Mark> {
-        self.claim(id, usize::MAX, IdMarks::race)
+        self.occupy(id, usize::MAX, IdMarks::race)
     }
 
     /// Like [`IdMarks::add`], and faster because no other thread has the table.
     #[inline]
     #[must_use]
     pub fn add_alone(&mut self, id: [u64; 2]) -> Option<Mark> {
-        self.claim(id, usize::MAX, |slot, fingerprint| {
+        self.occupy(id, usize::MAX, |slot, fingerprint| {
             slot.store(fingerprint, Ordering::Relaxed);
             true
         })

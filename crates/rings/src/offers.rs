@@ -1,13 +1,13 @@
-//! A queue with one writer and any number of readers, from which the writer can take items back.
+//! A queue with one writer and any number of readers, from which the writer can withdraw items.
 //!
 //! The writer publishes *offers*, each of which describes several items. A reader copies the current offer,
-//! and claims its items one by one. All claims go through one word, the cursor. So the claimed items are
+//! and takes its items one by one. All takes go through one word, the cursor. So the taken items are
 //! always a prefix, and the writer withdraws the rest by exchanging that word.
 //!
-//! The cursor never repeats a value. A reader's copy may therefore be arbitrarily old: its claim succeeds
+//! The cursor never repeats a value. A reader's copy may therefore be arbitrarily old: its take succeeds
 //! only if the offer is still the current one.
 //!
-//! A reader claims one item, with a compare-exchange. Claiming several at once would be a prefetch,
+//! A reader takes one item, with a compare-exchange. Taking several at once would be a prefetch,
 //! and `fetch_add` would take entries that do not exist yet and could not be cancelled.
 
 use std::fmt;
@@ -62,7 +62,7 @@ pub struct Offered<T> {
     items: u32,
 }
 
-/// The result of [`OfferReader::claim`].
+/// The result of [`OfferReader::take`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Claim {
@@ -115,7 +115,7 @@ impl<T> Slot<T> {
 }
 
 struct Shared<T> {
-    /// The place of the first unclaimed item.
+    /// The place of the first untaken item.
     cursor: CachePadded<AtomicU64>,
     /// The sequence number after the last offer.
     end: CachePadded<AtomicU64>,
@@ -194,20 +194,20 @@ impl<T> OfferWriter<T> {
         Some(sequence)
     }
 
-    /// Returns the place of the first unclaimed item.
+    /// Returns the place of the first untaken item.
     #[must_use]
     pub fn cursor(&self) -> Place {
         Place(self.shared.cursor.load(Ordering::Acquire))
     }
 
-    /// Frees the offers that are fully claimed, and returns the place of the first unclaimed item.
+    /// Frees the offers that are fully taken, and returns the place of the first untaken item.
     pub fn retire(&mut self) -> Place {
         let cursor = self.cursor();
         self.retire_before(cursor.sequence());
         cursor
     }
 
-    /// Takes back all unclaimed items, and returns the place of the first.
+    /// Withdraws all untaken items, and returns the place of the first.
     pub fn withdraw(&mut self) -> Place {
         let cursor = self
             .shared
@@ -217,16 +217,16 @@ impl<T> OfferWriter<T> {
         Place(cursor)
     }
 
-    /// Makes the claim of one item [`Claim::Watched`]. Returns `false` if it has been claimed already.
+    /// Makes the take of one item [`Claim::Watched`]. Returns `false` if it has been taken already.
     #[must_use]
     pub fn watch(&mut self, place: Place) -> bool {
         self.shared.watched.store(place.0, Ordering::Relaxed);
-        // Unlike a load, this is ordered with every claim. An earlier one shows in the result, and a later
+        // Unlike a load, this is ordered with every take. An earlier one shows in the result, and a later
         // one acquires the store above.
         self.shared.cursor.fetch_add(0, Ordering::AcqRel) <= place.0
     }
 
-    /// Ends the watch, once the writer knows of its claim.
+    /// Ends the watch, once the writer knows of its take.
     pub fn unwatch(&mut self) {
         self.shared.watched.store(u64::MAX, Ordering::Relaxed);
     }
@@ -253,7 +253,7 @@ impl<T> Drop for OfferWriter<T> {
 pub struct OfferReader<T>(Arc<Shared<T>>);
 
 impl<T: Clone> OfferReader<T> {
-    /// Returns whether no item is left to claim.
+    /// Returns whether no item is left to take.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -265,7 +265,7 @@ impl<T: Clone> OfferReader<T> {
         Place(self.0.cursor.load(Ordering::Acquire))
     }
 
-    /// Returns the index of the first unclaimed item, if that belongs to `offer`.
+    /// Returns the index of the first untaken item, if that belongs to `offer`.
     #[inline(always)]
     #[must_use]
     pub fn next_in(&self, offer: &Offered<T>) -> Option<u32> {
@@ -273,7 +273,7 @@ impl<T: Clone> OfferReader<T> {
         (cursor.sequence() == offer.sequence).then_some(cursor.index())
     }
 
-    /// Copies the offer of the first unclaimed item.
+    /// Copies the offer of the first untaken item.
     #[must_use]
     pub fn current(&self) -> Option<Offered<T>> {
         loop {
@@ -291,9 +291,9 @@ impl<T: Clone> OfferReader<T> {
         }
     }
 
-    /// Claims the item that [`OfferReader::next_in`] has returned.
+    /// Takes the item that [`OfferReader::next_in`] has returned.
     #[inline(always)]
-    pub fn claim(&self, offer: &Offered<T>, index: u32) -> Claim {
+    pub fn take(&self, offer: &Offered<T>, index: u32) -> Claim {
         let place = Place::new(offer.sequence, index);
         let next = match index.wrapping_add(1) {
             next if next < offer.items => Place::new(offer.sequence, next),
@@ -306,7 +306,7 @@ impl<T: Clone> OfferReader<T> {
         }
     }
 
-    /// Returns the watched item if it is gone and the writer does not know yet. The reader that has claimed it
+    /// Returns the watched item if it is gone and the writer does not know yet. The reader that has taken it
     /// may be preempted, so one that finds no offer should notify the writer too.
     #[must_use]
     pub fn passed_watch(&self) -> Option<Place> {

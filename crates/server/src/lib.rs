@@ -39,7 +39,7 @@ mod topic;
 pub use crate::admin::MetricsDetail;
 pub use crate::advertised::{AddressCountError, AdvertisedOptions, ListenerUrl, url_host};
 pub use crate::auth::{ConfigError, FileError, NewToken, SecurityOptions, read_secret};
-pub use crate::catalog::{Link, LinkClaim, topic_of_record};
+pub use crate::catalog::{Link, LinkGuard, topic_of_record};
 pub use crate::cluster::ClusterName;
 pub use crate::server::{
     BoundServer, ClusterServer, SegmentTooSmall, Server, ServerOptions, ShardPorts, StartError,

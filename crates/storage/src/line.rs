@@ -4,7 +4,7 @@
 //! take it all, so that a large one never finds enough, and so would whoever tries first in a turn.
 //!
 //! Each [`Source`] retries its own waiters oldest first. So the line needs only one place for each source,
-//! which claims the room for the largest of them. The others wait until the first source has appended.
+//! which holds the room for the largest of them. The others wait until the first source has appended.
 
 use std::collections::VecDeque;
 
@@ -26,8 +26,8 @@ pub(crate) enum Source {
 
 #[derive(Debug, Default)]
 pub(crate) struct Line {
-    /// Each source at most once, with the bytes that it claims.
-    claims: VecDeque<(Source, u64)>,
+    /// Each source at most once, with the bytes that it wants.
+    sources: VecDeque<(Source, u64)>,
     /// Whether appends wait for the first source. That begins at the end of a turn, so that those which
     /// follow the first in its turn share the room that is left.
     is_enforced: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Line {
 
 impl Line {
     pub(crate) fn is_empty(&self) -> bool {
-        self.claims.is_empty()
+        self.sources.is_empty()
     }
 
     pub(crate) fn is_enforced(&self) -> bool {
@@ -45,28 +45,28 @@ impl Line {
     }
 
     /// Returns the room that the first source waits for, or 0.
-    pub(crate) fn claimed_bytes(&self) -> u64 {
-        self.claims.front().map_or(0, |it| it.1)
+    pub(crate) fn wanted_bytes(&self) -> u64 {
+        self.sources.front().map_or(0, |it| it.1)
     }
 
     /// Returns whether another source has the turn.
     pub(crate) fn is_behind(&self, source: Source) -> bool {
-        self.is_enforced && self.claims.front().is_some_and(|it| it.0 != source)
+        self.is_enforced && self.sources.front().is_some_and(|it| it.0 != source)
     }
 
     /// Records that there was no room for an append of `bytes`.
     pub(crate) fn join(&mut self, source: Source, bytes: u64) {
-        match self.claims.iter_mut().find(|it| it.0 == source) {
-            Some((_, claimed)) => *claimed = bytes.max(*claimed),
-            None => self.claims.push_back((source, bytes)),
+        match self.sources.iter_mut().find(|it| it.0 == source) {
+            Some((_, wanted)) => *wanted = bytes.max(*wanted),
+            None => self.sources.push_back((source, bytes)),
         }
     }
 
     /// Returns the room that the log must have for an append of `bytes`, or `None` if that has to wait.
     pub(crate) fn room_for(&self, source: Source, bytes: u64) -> Option<u64> {
         match self.is_behind(source) {
-            true => self.flushes_left.map(|_| bytes + self.claimed_bytes()),
-            false => Some(bytes.max(self.claimed_bytes())),
+            true => self.flushes_left.map(|_| bytes + self.wanted_bytes()),
+            false => Some(bytes.max(self.wanted_bytes())),
         }
     }
 
@@ -80,7 +80,7 @@ impl Line {
     }
 
     fn advance(&mut self) {
-        self.claims.pop_front();
+        self.sources.pop_front();
         (self.is_enforced, self.flushes_left) = (false, None);
     }
 

@@ -135,7 +135,7 @@ impl Admission {
     /// Returns whether there is room for the first in line, and for many others.
     fn has_ample_room(&self, waiting_bytes: u64) -> bool {
         waiting_bytes < self.waiting_bytes_max / 2
-            && self.has_room(self.line.claimed_bytes(), waiting_bytes)
+            && self.has_room(self.line.wanted_bytes(), waiting_bytes)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The interface between the core and the workers of a pool.
 //!
 //! A pool is one consumer, from which any number of workers take entries. The core does not hand its runs
-//! over, but publishes them as [`Offer`]s. An entry counts as received when a worker claims it, and until
+//! over, but publishes them as [`Offer`]s. An entry counts as received when a worker takes it, and until
 //! then the core can take it back.
 
 use std::fmt::Debug;
@@ -96,13 +96,13 @@ pub trait PoolWorkers: Debug + Send + Sync {
     /// [`PoolWorkers::begin_check`]. The first one to do so has notified the shard.
     fn is_check_requested(&self) -> bool;
 
-    /// Precedes a look at what the workers have claimed. Later wake-ups request another.
+    /// Precedes a look at what the workers have taken. Later wake-ups request another.
     fn begin_check(&self);
 
     /// Wakes every worker that waits.
     fn wake_all(&self);
 
-    /// Passes the ordinal of each worker's last entry to `visit`, with the monotonic time of its claim.
+    /// Passes the ordinal of each worker's last entry to `visit`, with the monotonic time of its take.
     /// The entry may have been settled since.
     fn for_each_job(&self, visit: &mut dyn FnMut(u64, u64));
 
@@ -134,7 +134,7 @@ pub enum Interruption {
     Cancelled,
 }
 
-/// Consecutive entries of one block that workers can claim: either single messages, or one batch.
+/// Consecutive entries of one block that workers can take: either single messages, or one batch.
 #[derive(Clone, Debug)]
 pub struct Offer {
     /// The block that contains the entries.
@@ -154,7 +154,7 @@ pub struct Offer {
     /// The attempts that each entry has used, as the limits count them. A policy can hide the redelivery
     /// count, but not this.
     pub used_attempts: u32,
-    /// See [`crate::Run::missed`]. The worker that claims the first entry reports them.
+    /// See [`crate::Run::missed`]. The worker that takes the first entry reports them.
     pub missed: u32,
     /// The serial of the id that the pool had at the dispatch.
     pub serial: u32,

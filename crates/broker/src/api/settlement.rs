@@ -112,7 +112,7 @@ pub enum DeliveryOp {
     Reject,
     /// Marks the message of a batch that has this index. It becomes a dead letter when the batch returns.
     RejectMessage(u32),
-    /// A worker of a pool has claimed the entry after its deadline or TTL, and has not started it.
+    /// A worker of a pool has taken the entry after its deadline or TTL, and has not started it.
     Expired,
     /// Another consumer has skipped the entry because its deadline has passed. That holds for any
     /// delivery of it, so the number is not compared.

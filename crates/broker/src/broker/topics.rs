@@ -383,7 +383,8 @@ impl Broker {
         }
     }
 
-    /// Appends dead letters, first creating and claiming their topic and its initial subscription if necessary.
+    /// Appends dead letters, first creating their topic and its initial subscription, and recording its owner, if
+    /// necessary.
     pub(super) fn receive_letters(&mut self, id: RequestId, mut letters: Box<Letters>) -> Response {
         let existing = self.topics.named(&letters.topic);
         let durability = existing.map_or(letters.durability, |topic| topic.info().durability);
@@ -391,13 +392,13 @@ impl Broker {
         let initial = &letters.initial_subscription;
         let has_initial = existing.is_some_and(|it| it.find_sub(initial, &self.subs).is_some());
         if let Some(topic) = existing {
-            let is_claimed = match (&letters.claimant, topic.letters_of.as_deref()) {
+            let is_owned = match (&letters.claimant, topic.letters_of.as_deref()) {
                 (Some(claimant), Some(owner)) if claimant != owner => {
                     return Ok(Some(Reply::Letters(0)));
                 }
                 (claimant, owner) => claimant.is_none() || owner.is_some(),
             };
-            let is_ready = checked.is_ok() && has_initial && is_claimed;
+            let is_ready = checked.is_ok() && has_initial && is_owned;
             // The rest of a group has waited, and is now refused or needs a metadata write, which can fail. An
             // error would make the source send the letters again that are here already.
             if !is_ready && letters.appended > 0 {

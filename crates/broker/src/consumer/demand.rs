@@ -98,7 +98,7 @@ impl Consumer {
         self.receives.as_ref().map(|it| it.timeout_ns)
     }
 
-    /// Records how long a pool took to claim its last offers. Other consumers measure that themselves.
+    /// Records how long a pool needed to take its last offers. Other consumers measure that themselves.
     pub(crate) fn report_busy(&self, now_ns: u64) {
         if self.awaits_demand {
             self.account

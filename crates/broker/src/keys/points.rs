@@ -3,7 +3,7 @@
 /// The number of buckets changes when their mean size leaves this range.
 const BUCKET_POINTS: std::ops::RangeInclusive<usize> = 4..=32;
 
-/// A consumer's claim to a place.
+/// A consumer's bid for a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Point {
     pub(super) place: u16,

@@ -178,18 +178,16 @@ mod tests {
 
     /// Computes the owner from scratch.
     fn naive_owner(ring: &Ring, joins: &[u32], hash: u16) -> Option<u32> {
-        let mut claims: Vec<(u16, Option<usize>, u32)> = Vec::new();
+        let mut bids: Vec<(u16, Option<usize>, u32)> = Vec::new();
         for (&consumer, member) in &ring.members {
             let join = joins.iter().rposition(|&it| it == consumer);
             for point in 0..ring.points_per_consumer {
                 let text = format!("{}\0{}\0{point}", member.name, member.index);
-                claims.push((key_hash(text.as_bytes()), join, consumer));
+                bids.push((key_hash(text.as_bytes()), join, consumer));
             }
         }
-        let at_or_above = claims.iter().filter(|claim| claim.0 >= hash).min();
-        at_or_above
-            .or_else(|| claims.iter().min())
-            .map(|claim| claim.2)
+        let at_or_above = bids.iter().filter(|bid| bid.0 >= hash).min();
+        at_or_above.or_else(|| bids.iter().min()).map(|bid| bid.2)
     }
 
     proptest! {
@@ -214,8 +212,8 @@ mod tests {
             for hash in hashes {
                 prop_assert_eq!(ring.owner(hash), naive_owner(&ring, &joins, hash));
             }
-            let claims: usize = ring.members.values().map(|m| m.places(points).len()).sum();
-            prop_assert_eq!(ring.points.iter().count(), claims);
+            let bids: usize = ring.members.values().map(|m| m.places(points).len()).sum();
+            prop_assert_eq!(ring.points.iter().count(), bids);
         }
     }
 

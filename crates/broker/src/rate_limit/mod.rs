@@ -272,13 +272,13 @@ impl RateLimits {
         })
     }
 
-    /// Registers newly scheduled subscriptions as claimants, since several claimants share a limit
+    /// Registers newly scheduled subscriptions as contenders, since several contenders share a limit
     /// in small steps, and takes back the tokens of read leases that have ended. Must precede
-    /// anything that reads or changes claims or buckets.
+    /// anything that reads or changes contenders or buckets.
     #[inline]
     pub(crate) fn apply_pending(&mut self, cx: &mut Ctx) {
-        while let Some(id) = cx.scheduler.claims.pop() {
-            self.claim(id);
+        while let Some(id) = cx.scheduler.contenders.pop() {
+            self.contend(id);
         }
         if !cx.scheduler.ended_leases.is_empty() {
             self.release_ended(cx);
@@ -286,9 +286,9 @@ impl RateLimits {
     }
 
     #[inline(never)]
-    fn claim(&mut self, id: SubId) {
+    fn contend(&mut self, id: SubId) {
         if let Some(mut limiter) = self.limiter(id) {
-            limiter.claim();
+            limiter.contend();
         }
     }
 
@@ -321,7 +321,7 @@ impl RateLimits {
         limiter.spent(now_ns, closed.reservation);
         if subs[id].is_scheduled() {
             // The pass used up its budget and continues in the next turn.
-            limiter.claim();
+            limiter.contend();
         }
         let limit = &mut *self.subs[id];
         for local in [&mut limit.local, &mut self.topics[limit.topic].local] {

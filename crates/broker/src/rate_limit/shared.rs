@@ -186,7 +186,7 @@ impl SharedRates {
         self.dirty.push(id, &mut self.all[id.0].is_dirty);
     }
 
-    /// Notes that tokens were spent or claimed, which may require a new allotment.
+    /// Notes that tokens were spent or asked for, which may require a new allotment.
     #[inline]
     pub(super) fn touch(&mut self, ids: [Option<LimitId>; 3]) {
         if self.shards > 1 {
@@ -367,12 +367,12 @@ impl SharedRates {
         let Some(allotments) = &mut limit.allotments else {
             return;
         };
-        let claimants = limit
+        let contenders = limit
             .scope
-            .claimants()
+            .contenders()
             .max(limit.non_persistent.len() as u32);
         let requester = &mut allotments.requesters[unit as usize];
-        if let Some(ask) = requester.poll(now_ns, limit.scope.bucket_mut(unit), claimants) {
+        if let Some(ask) = requester.poll(now_ns, limit.scope.bucket_mut(unit), contenders) {
             allotments.requested_ns[unit as usize] = Some(now_ns);
             let name = limit.name.clone();
             self.send(0, LimitMessage::AllotmentRequest(name, unit, ask), cx);

@@ -75,7 +75,7 @@ impl RateLimits {
             let why = match bucket.ready_at_ns(1) {
                 u64::MAX => Why::LeaseWait {
                     unit,
-                    asked: self.scope(id, scope).claimants(),
+                    asked: self.scope(id, scope).contenders(),
                     waited_us: self.shared_ids(id)[scope as usize]
                         .and_then(|shared| self.shared.requested_ns(shared, unit))
                         .map_or(0, |requested_ns| now.us_since(requested_ns)),

@@ -79,7 +79,7 @@ pub(crate) struct Sample {
     pub(crate) attempt: u32,
     /// Whether [`Stage::Acked`] began when the application started on the entry, not at a prefetch.
     pub(crate) is_job: bool,
-    /// Whether a pool holds it, and no worker is known to have claimed it.
+    /// Whether a pool holds it, and no worker is known to have taken it.
     pub(crate) is_offered: bool,
     pub(crate) origin: Origin,
     pub(crate) stopwatch: Option<Stopwatch>,
@@ -198,7 +198,7 @@ impl Sample {
             clock.apply(&mut self.spent_ns, u64::wrapping_add);
             self.since_ns = clock.now_ns;
         }
-        // A pool holds an entry from its offer on, but until the claim it waits for a worker.
+        // A pool holds an entry from its offer on, but until the take it waits for a worker.
         let stopwatch = self.stopwatch.take().filter(|_| self.is_offered);
         if let Some(taken_ns) = stopwatch.and_then(|it| it.taken_ns()) {
             self.wait_for_worker(taken_ns, true);
@@ -207,8 +207,8 @@ impl Sample {
 
     /// Counts the time of an offer up to `end_ns` as a wait for a worker.
     #[inline]
-    pub(crate) fn wait_for_worker(&mut self, end_ns: u64, is_claimed: bool) {
-        (self.is_offered, self.is_job) = (!is_claimed, is_claimed);
+    pub(crate) fn wait_for_worker(&mut self, end_ns: u64, is_taken: bool) {
+        (self.is_offered, self.is_job) = (!is_taken, is_taken);
         self.stage = Stage::PermitWait;
         self.enter(Stage::Acked, end_ns);
     }

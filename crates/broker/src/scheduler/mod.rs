@@ -31,8 +31,8 @@ pub(crate) const WALL_CLOCK_POLL_MS: u64 = 1_000;
 pub(crate) struct Scheduler {
     /// Subscriptions that need a dispatch pass, in order.
     pub(crate) run_queue: VecDeque<SubId>,
-    /// Rate-limited subscriptions that entered the run queue and have not claimed tokens yet.
-    pub(crate) claims: Vec<SubId>,
+    /// Rate-limited subscriptions that entered the run queue and do not contend for tokens yet.
+    pub(crate) contenders: Vec<SubId>,
     /// Rate-limited subscriptions whose read leases have ended, with their last takes. The limits
     /// have yet to take back their tokens.
     pub(crate) ended_leases: Vec<(SubId, Spent)>,
@@ -74,7 +74,7 @@ impl Scheduler {
     pub(crate) fn forget_topic(&mut self, id: TopicId) {
         let Scheduler {
             run_queue: _,
-            claims: _,
+            contenders: _,
             ended_leases: _,
             read_line: _,
             awaiting_commit: _,

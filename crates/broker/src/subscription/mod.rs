@@ -386,7 +386,7 @@ impl Subscription {
     #[inline(always)]
     pub(crate) fn schedule(&mut self, cx: &mut Ctx) {
         if self.wakeup.queue_pass(self.info.id, &mut cx.scheduler) && self.rate.is_limited() {
-            cx.scheduler.claims.push(self.info.id);
+            cx.scheduler.contenders.push(self.info.id);
         }
     }
 

@@ -120,12 +120,12 @@ impl Pool {
         self.world.run_until_idle();
     }
 
-    fn claim(&mut self) -> Option<Job> {
+    fn take(&mut self) -> Option<Job> {
         self.world.run_until_idle();
         let offers = &self.workers.0;
         let offered = offers.current()?;
         let index = offers.next_in(&offered).unwrap();
-        if offers.claim(&offered, index) == Claim::Watched {
+        if offers.take(&offered, index) == Claim::Watched {
             self.world.send(Event::Granted { consumer: self.id });
         }
         let offer = offered.value;
@@ -142,7 +142,7 @@ impl Pool {
 
     #[track_caller]
     fn expect(&mut self, entries: &[u64], redeliveries: u32) -> Job {
-        let job = self.claim().expect("an offer");
+        let job = self.take().expect("an offer");
         assert_eq!(
             (&*job.entries(), job.offer.redeliveries),
             (entries, redeliveries)
@@ -176,7 +176,7 @@ impl Pool {
 
     #[track_caller]
     fn expect_end(&mut self) {
-        assert_eq!(self.claim().map(|it| it.entries()), None);
+        assert_eq!(self.take().map(|it| it.entries()), None);
         assert_eq!(self.world.stats().backlog_messages, 0);
     }
 }
@@ -217,7 +217,7 @@ fn skipped_offers_and_every_chunk_of_a_cancelled_one_are_refunded() {
             assert_eq!(pool.cancel(last), Cancellation::Cancelled);
         }
         pool.world.publish(30, 1);
-        let finished = std::iter::from_fn(|| pool.claim().inspect(|job| pool.ack(job)));
+        let finished = std::iter::from_fn(|| pool.take().inspect(|job| pool.ack(job)));
         assert_eq!(finished.count(), 19);
     }
 }
@@ -236,7 +236,7 @@ fn a_batch_is_one_job_and_its_retry_has_only_the_unacked_messages() {
             matches!(second.offer.part.as_deref(), Some(OfferPart::Unacked(it)) if **it == [0b1101])
         );
         pool.apply(&first, DeliveryOp::Nack);
-        assert!(pool.claim().is_none());
+        assert!(pool.take().is_none());
         pool.apply(&second, DeliveryOp::Nack);
         let third = pool.expect(&[0], 2);
         pool.ack(&third);
@@ -248,7 +248,7 @@ fn a_batch_is_one_job_and_its_retry_has_only_the_unacked_messages() {
 fn a_chunked_message_is_retried_whole_and_a_late_ack_takes_the_retry_back() {
     for mut pool in Pool::of_each_kind() {
         for id in 0..3 {
-            assert!(pool.claim().is_none());
+            assert!(pool.take().is_none());
             pool.publish_chunk(KEY, 7, id, 3);
         }
         let job = pool.expect(&[0, 1, 2], 0);
@@ -336,7 +336,7 @@ proptest! {
                     }
                 }
                 6..9 => {
-                    let Some(job) = pool.claim() else { continue };
+                    let Some(job) = pool.take() else { continue };
                     let at = open.iter().position(|it| it.1 == job.entries());
                     let at = at.unwrap_or_else(|| panic!("{:?} is no open message", job.entries()));
                     prop_assert!(!is_keyed || open[..at].iter().all(|it| it.0 != open[at].0));
@@ -395,10 +395,10 @@ fn new_jobs_run_while_a_retry_is_read_from_disk() {
     pool.world.pass_ns(5_000_000);
     pool.world.publish(1, 1);
     run_until_durable(&mut pool.world);
-    let job = pool.claim().expect("the new job");
+    let job = pool.take().expect("the new job");
     assert_eq!(job.offer.redeliveries, 0);
     pool.ack(&job);
-    assert!(pool.claim().is_none());
+    assert!(pool.take().is_none());
     let whys = whys(&mut pool.world);
     let is_awaited = matches!(
         whys[..],
@@ -429,7 +429,7 @@ fn drain_by_key(jobs: u32, keys: usize, window: u32, jobs_per_read: usize) -> (W
     for _ in 0..2 * jobs {
         pool.world.disk.let_go_and_hold();
         for _ in 0..jobs_per_read {
-            let Some(job) = pool.claim() else { break };
+            let Some(job) = pool.take() else { break };
             let entry = job.entries()[0];
             assert!(last.insert(hashes[entry as usize], entry) < Some(entry));
             pool.world.ack(pool.id, job.positions[0]);
@@ -460,16 +460,16 @@ fn slow_workers_get_the_jobs_of_keys_on_disk_in_turn() {
     assert!(before_last <= keys + 2 * window as usize);
 }
 
-/// A worker reads the watch after its claim, and can be preempted in between.
+/// A worker reads the watch after its take, and can be preempted in between.
 #[test]
-fn a_watch_outlasts_an_ack_that_finds_its_claim() {
+fn a_watch_outlasts_an_ack_that_finds_its_take() {
     let mut pool = Pool::open(Shared, 1);
     (0..3).for_each(|_| pool.world.publish_keyed(0, 1));
     let first = pool.expect(&[0], 0);
     pool.world.run_until_idle();
     let workers = Arc::clone(&pool.workers);
     let offers = &workers.0;
-    assert_eq!(offers.claim(&offers.current().unwrap(), 0), Claim::Watched);
+    assert_eq!(offers.take(&offers.current().unwrap(), 0), Claim::Watched);
     pool.ack(&first);
     pool.world.run_until_idle();
     assert!(offers.passed_watch().is_some() || offers.current().is_some());
@@ -498,7 +498,7 @@ fn the_quick_acks_of_a_busy_pool_wait_for_a_timer_or_a_request() {
     // Runs 20 jobs, and returns how many of their acks have notified the shard.
     let run = |pool: &mut Pool| {
         let mut notifications = 0;
-        for job in [(); 20].map(|()| pool.claim().unwrap()) {
+        for job in [(); 20].map(|()| pool.take().unwrap()) {
             if pool.workers.1.get().unwrap().add(job.id.ordinal, 1) == Counted::Notify {
                 pool.world.send(Event::Acked { slot: pool.id.slot });
                 notifications += 1;
@@ -517,7 +517,7 @@ fn the_quick_acks_of_a_busy_pool_wait_for_a_timer_or_a_request() {
 }
 
 #[test]
-fn all_threads_are_woken_if_the_first_ones_leave_a_burst_unclaimed() {
+fn all_threads_are_woken_if_the_first_ones_leave_a_burst_untaken() {
     let mut pool = Pool::open(Shared, 1_000);
     pool.workers.2.store(40, Relaxed);
     (0..40).for_each(|_| pool.world.publish_with(|_| ()));
@@ -538,7 +538,7 @@ fn a_retried_message_is_not_abandoned_while_newer_jobs_go_between_its_chunks() {
     let mut started = Vec::new();
     for _ in 0..7 {
         pool.world.pass_ns(120_000_000_000);
-        let job = pool.claim().unwrap();
+        let job = pool.take().unwrap();
         started.push(job.entries());
         pool.ack(&job);
     }

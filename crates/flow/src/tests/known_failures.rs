@@ -78,7 +78,7 @@ fn disabling_a_limit_releases_all_waiters() {
     world.run_until(3 * SECOND);
     assert_eq!(messages(&world.delivered()), 100);
     assert_eq!(
-        world.topics[topic].claimants(),
+        world.topics[topic].contenders(),
         0,
         "nobody is left in a queue"
     );

@@ -166,7 +166,7 @@ fn exempt_subscription_bypasses_every_limit() {
     world.want(0);
     world.run_until(SECOND);
     assert_eq!(messages(&world.delivered()), 1040);
-    assert_eq!(world.topics[topic].claimants(), 0, "it left the queue");
+    assert_eq!(world.topics[topic].contenders(), 0, "it left the queue");
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn a_dispatcher_that_leaves_makes_room_for_the_next_in_the_queue() {
         world.sub(topic, NO_LIMIT, (1, 8), 10);
     }
     world.run_until(0);
-    assert_eq!(world.topics[topic].claimants(), 3);
+    assert_eq!(world.topics[topic].contenders(), 3);
     assert_eq!(
         world.topics[topic].wake(),
         Some(Wake {
@@ -267,7 +267,7 @@ fn a_dispatcher_that_leaves_makes_room_for_the_next_in_the_queue() {
     world.limiter(1).leave();
     assert_eq!(
         (
-            world.topics[topic].claimants(),
+            world.topics[topic].contenders(),
             world.topics[topic].wake().is_some()
         ),
         (1, true)
@@ -278,7 +278,7 @@ fn a_dispatcher_that_leaves_makes_room_for_the_next_in_the_queue() {
 fn pass(world: &mut World, index: usize, most: u64) -> (u64, Option<Stop>) {
     let now_ns = world.now_ns;
     let mut limiter = world.limiter(index);
-    limiter.claim();
+    limiter.contend();
     let mut allowance = limiter.open(now_ns, Terms::default());
     let mut budget = Budget::new(1 << 40, Entries(most), Bytes(1 << 40)).with_tokens(&allowance);
     let (mut taken, mut stop) = (0, None);
@@ -360,7 +360,7 @@ fn interrupted_step_resumes_unless_the_dispatcher_leaves() {
             world.sub(topic, NO_LIMIT, (1, 8), 0);
         }
         world.topics[topic].messages.debit(1021);
-        world.limiter(1).claim();
+        world.limiter(1).contend();
         assert_eq!(pass(&mut world, 0, 9), (3, Some(Stop::Tokens)));
         if leaves {
             world.limiter(0).leave();

@@ -87,8 +87,8 @@ impl Engine {
         for (index, world) in self.shards.iter_mut().enumerate() {
             world.now_ns = now_ns;
             world.run_until_idle();
-            let claimants = world.broker.claimants();
-            let asks = self.requesters[index].poll(now_ns, &mut world.broker.messages, claimants);
+            let contenders = world.broker.contenders();
+            let asks = self.requesters[index].poll(now_ns, &mut world.broker.messages, contenders);
             if let Some(ask) = asks {
                 self.mail.push((
                     now_ns + self.delay_ns,
@@ -180,7 +180,7 @@ fn rate_shared_limiter_race_two_shards_hold_one_limit_within_a_percent_and_burst
     }
 }
 
-/// The part of a shard follows its claimants, so that subscriptions are equal wherever they are.
+/// The part of a shard follows its contenders, so that subscriptions are equal wherever they are.
 #[test]
 fn a_shard_with_more_subscriptions_is_allotted_more() {
     let mut engine = Engine::new(2, 5_000);
@@ -267,8 +267,8 @@ fn idle_allotment_is_returned_after_100_ms() {
 fn returned_tokens_are_refunded_up_to_the_burst() {
     let mut coordinator = Coordinator::new(2, ALLOTMENT_MS);
     coordinator.set(0, Rate::new(1000, 1, Some(30)));
-    let ask = |claimants, returned| AllotmentRequest {
-        claimants,
+    let ask = |contenders, returned| AllotmentRequest {
+        contenders,
         debt: 0,
         returned,
     };

@@ -104,7 +104,7 @@ impl World {
         let reads = self.subs[index].read.is_some();
         if !reads && !std::mem::replace(&mut self.subs[index].wanted, true) {
             self.run_queue.push_back(index);
-            self.limiter(index).claim();
+            self.limiter(index).contend();
         }
     }
 

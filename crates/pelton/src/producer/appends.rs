@@ -37,7 +37,7 @@ pub(super) struct Appends {
 }
 
 /// Notifies the shard that a caller waits for a receipt. The shard does not hurry for the entries of a burst, or for
-/// those that a thread has claimed.
+/// those that a thread has undertaken.
 pub(super) struct WaitNotice {
     pub(super) tail: Arc<SharedTail>,
     /// Gives the shard that has the topic now a turn.
@@ -100,8 +100,8 @@ impl Appends {
             && spooler.may_write(own.clone())
             && let Some(notice) = self.notice.upgrade()
         {
-            // The claim only saves the shard a commit. If it is refused, the shard writes the entries too.
-            spooler.claim(own.clone());
+            // The undertaking only saves the shard a commit. If it is refused, the shard writes the entries too.
+            spooler.undertake(own.clone());
             notice.tail.note_wait(own.end);
             if spooler.write(own.end, &notice.tail, None) {
                 notice.shard.wake_by_ref();
@@ -141,8 +141,12 @@ impl Appends {
     }
 
     fn tell_shard_of_wait(&self, entry: u64) {
-        let is_claimed = || self.spooler.as_ref().is_some_and(|it| it.is_claimed(entry));
-        if self.written_topic.is_some() || is_claimed() {
+        let is_undertaken = || {
+            self.spooler
+                .as_ref()
+                .is_some_and(|it| it.is_undertaken(entry))
+        };
+        if self.written_topic.is_some() || is_undertaken() {
             self.leave_to_shard();
         }
     }
@@ -155,7 +159,7 @@ impl Appends {
             // One notice covers the receipts of all entries so far.
             let end = self.end.load(Ordering::Acquire);
             self.awaited.store(end, Ordering::Relaxed);
-            // The thread that has claimed them, or is about to, may get stuck.
+            // The thread that has undertaken them, or is about to, may get stuck.
             self.spooler.as_ref().inspect(|it| it.withdraw(end));
             notice.tail.note_wait(end);
             notice.shard.wake_by_ref();
@@ -169,7 +173,8 @@ impl Appends {
             false => self.flushed.load(Ordering::Acquire),
         };
         let end = Some(self.end.load(Ordering::Acquire)).filter(|&end| start < end)?;
-        // The producer's thread may be in a `store`, which has told the shard of nothing and has claimed nothing yet.
+        // The producer's thread may be in a `store`, which has told the shard of nothing and has undertaken nothing
+        // yet.
         if !is_own
             && self.passage(end - 1) == Passage::Pending
             && self.awaited.load(Ordering::Relaxed) < end

@@ -27,7 +27,7 @@ static TABLE: [Place; CHAINS] = [const { Place::new() }; CHAINS];
 
 #[derive(Debug)]
 struct Place {
-    /// A thread claims the place by changing this from [`FREE`]. Only that thread writes `mailbox`.
+    /// A thread occupies the place by changing this from [`FREE`]. Only that thread writes `mailbox`.
     id: AtomicU64,
     /// Nobody waits for this lock. It is written only before the first request of a mailbox and after
     /// its last, so a responder that cannot read it has nobody to answer.
@@ -55,11 +55,11 @@ impl Place {
         &TABLE[id as usize % CHAINS]
     }
 
-    /// Claims a free place for `id` and stores `mailbox` in it. Returns `false` if the place is
+    /// Occupies a free place for `id` and stores `mailbox` in it. Returns `false` if the place is
     /// taken, or a late responder still reads its former mailbox.
     fn try_fill(&self, id: u64, mailbox: impl FnOnce() -> Option<Registered>) -> bool {
-        let claimed = (self.id).compare_exchange(FREE, id, Ordering::SeqCst, Ordering::Relaxed);
-        if claimed.is_err() {
+        let exchanged = (self.id).compare_exchange(FREE, id, Ordering::SeqCst, Ordering::Relaxed);
+        if exchanged.is_err() {
             return false;
         }
         let Ok(mut held) = self.mailbox.try_write() else {

@@ -222,7 +222,7 @@ impl ServerBuilder {
                 "cannot start the server on a thread that runs a shard; start it on another thread";
             return Err(Error::new(ErrorKind::WouldBlock, text));
         }
-        let claim = context.link.claim().ok_or_else(|| {
+        let guard = context.link.acquire().ok_or_else(|| {
             let text =
                 "the engine already has a server; give that one both ports, or shut it down first";
             Error::new(ErrorKind::Busy, text)
@@ -262,7 +262,7 @@ impl ServerBuilder {
         let mut bound = bound.map_err(error::start)?;
         let admin = admin.map(|address| bound.bind_admin(address)).transpose();
         let admin = admin.map_err(error::start)?;
-        bound.embed(claim);
+        bound.embed(guard);
         let running = helpers.scope(|| bound.start(runtime));
         let running = Some(running.map_err(error::start)?);
         Ok(Server {

@@ -154,10 +154,10 @@ where
     let mut job = Arc::new(worker.new_job());
     loop {
         match worker.pools.recv_async().await {
-            Ok(message) if let Some(claim) = worker.start(&message) => {
+            Ok(message) if let Some(identity) = worker.start(&message) => {
                 Arc::get_mut(&mut job)
                     .expect("a job that is kept is replaced")
-                    .begin(message, claim);
+                    .begin(message, identity);
                 let has_woken_others = is_spawned && worker.pools.take_has_woken_others();
                 let future = async {
                     // A task that another one wakes may have to wait for the thread of that one, as in tokio's

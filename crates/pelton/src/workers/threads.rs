@@ -151,8 +151,8 @@ fn run_jobs<E: Into<JobError>>(worker: &mut Worker, mut work: impl FnMut(&Job) -
     let mut job = worker.new_job();
     loop {
         match worker.pools.recv() {
-            Ok(message) if let Some(claim) = worker.start(&message) => {
-                job.begin(message, claim);
+            Ok(message) if let Some(identity) = worker.start(&message) => {
+                job.begin(message, identity);
                 let result = catch_panic(|| work(&job).map_err(Into::into)).flatten();
                 job.adopt_outputs(result.is_ok());
                 let goes_on = match job.replacements().has_any() {

@@ -159,8 +159,8 @@ impl Worker {
         if let Some(awaited) = replacements
             && let Some(message) = message.take_if(|_| result.is_ok())
         {
-            let (run, claim) = (&self.member.run, self.identify(&message));
-            LateAck::begin(run, self.progress().late_acks(), message, claim, awaited);
+            let (run, identity) = (&self.member.run, self.identify(&message));
+            LateAck::begin(run, self.progress().late_acks(), message, identity, awaited);
             return self.record(Outcome::Late);
         }
         self.finish(message, result)
@@ -175,8 +175,8 @@ impl Worker {
         if error.is_permanent() && !is_excused && self.is_keyed() {
             self.pools.reject_rest_of_batch();
         }
-        let claim = self.identify(&message);
-        self.run().fail(message, claim, error, is_excused)
+        let identity = self.identify(&message);
+        self.run().fail(message, identity, error, is_excused)
     }
 
     /// Handles a failed receive, and returns whether the worker ends.

@@ -132,7 +132,7 @@ fn a_return_of_all_takes_every_letter_that_the_backlog_counts() {
 fn two_subscriptions_with_one_default_name_get_separate_topics() {
     for durability in [Memory, Synced] {
         let mut fixture = Fixture::new(durability);
-        // The program has created the topic, so the first letter only has to claim it.
+        // The program has created the topic, so the first letter only has to record its owner.
         open(&mut fixture, "acme-eu-billing-DLQ");
         for (first, second) in [("a", "x"), ("bc", "yz")] {
             let (acme, eu) = (open(&mut fixture, "acme"), open(&mut fixture, "acme-eu"));

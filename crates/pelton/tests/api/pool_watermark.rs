@@ -66,9 +66,9 @@ fn a_job_wakes_one_worker_when_it_is_stored_and_none_before() {
             (0..jobs).for_each(|_| _ = f.producer.send([0; 500]).unwrap());
             assert_eq!((ready(&mut pool).len(), wakes.take()), (0, 0));
             f.driver.run_until(f.producer.flush_async()).unwrap();
-            let claimed = ready(&mut pool);
-            assert_eq!((claimed.len(), wakes.take()), (jobs, jobs));
-            claimed.into_iter().for_each(Delivery::ack);
+            let taken = ready(&mut pool);
+            assert_eq!((taken.len(), wakes.take()), (jobs, jobs));
+            taken.into_iter().for_each(Delivery::ack);
         }
         assert!(is_on_fast_path(&mut f));
     }
@@ -91,15 +91,15 @@ fn a_worker_that_gives_up_wakes_no_other_for_a_job_that_is_not_stored() {
 }
 
 #[test]
-fn a_claim_and_an_empty_look_do_not_notify_the_shard() {
+fn a_take_and_an_empty_look_do_not_notify_the_shard() {
     let (mut f, mut pool) = leased(Synced);
     let notices = [(); 10].map(|()| {
         f.send("a");
         while f.driver.run_once().items > 0 {}
-        let claimed = ready(&mut pool);
+        let taken = ready(&mut pool);
         let items = f.driver.run_once().items;
-        assert_eq!(letters(&claimed), "a");
-        claimed.into_iter().for_each(Delivery::ack);
+        assert_eq!(letters(&taken), "a");
+        taken.into_iter().for_each(Delivery::ack);
         items
     });
     assert_eq!(notices, [0; 10]);

@@ -160,7 +160,7 @@ fn a_job_wakes_one_waiter_and_a_dropped_future_passes_that_on() {
                 .is_pending()
         );
     }
-    // This ends before the shard looks whether the job has been claimed.
+    // This ends before the shard looks whether the job has been taken.
     let mut send = |payload: &str| {
         f.send(payload);
         f.driver.run_for(Duration::from_micros(200));
@@ -365,7 +365,7 @@ fn the_rest_of_a_dropped_clones_batch_goes_to_another_without_an_attempt() {
 }
 
 #[test]
-fn a_pool_that_claims_nothing_loses_its_offers_to_another_consumer() {
+fn a_pool_that_takes_nothing_loses_its_offers_to_another_consumer() {
     let (mut f, _stalled) = start(|it| it.ack_timeout(SECOND));
     f.send("ab");
     let mut other = f.join(Shared, |it| it);

@@ -282,7 +282,7 @@ impl World {
             others.done[1].try_recv().ok()
         });
 
-        // The paused thread may have claimed one of the jobs, or have been woken for it.
+        // The paused thread may have taken one of the jobs, or have been woken for it.
         self.begin("receives and nacks in the same pool");
         await_all(JOBS - 1, &mut || {
             run_twice(others.pools.jobs.recv_message().unwrap())

@@ -17,7 +17,7 @@ const TWICE: &str = "the id is stored twice";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
-    /// A sender looks for the id before it claims a slot, instead of afterwards.
+    /// A sender looks for the id before it occupies a slot, instead of afterwards.
     LooksFirst,
     /// The shard finds a mark without an entry, and appends without closing the tail.
     TailStaysOpen,

@@ -18,8 +18,6 @@ mod stamps;
 #[cfg(loom)]
 mod block_models;
 #[cfg(loom)]
-mod claim_models;
-#[cfg(loom)]
 mod id_mark_models;
 #[cfg(loom)]
 mod idle_models;
@@ -38,6 +36,8 @@ mod pool_lease_models;
 mod reply_models;
 #[cfg(loom)]
 mod shared_models;
+#[cfg(loom)]
+mod undertaking_models;
 #[cfg(loom)]
 mod wake_models;
 #[cfg(loom)]

@@ -17,12 +17,12 @@ pub(super) fn publish(writer: &mut OfferWriter<First>, items: Range<u32>) -> Opt
     writer.publish(items.len() as u32, || First::new(items.start))
 }
 
-/// Claims the next item, and returns its number.
+/// Takes the next item, and returns its number.
 pub(super) fn take(reader: &OfferReader<First>) -> Option<(u32, Claim)> {
     loop {
         let offer = reader.current()?;
         while let Some(index) = reader.next_in(&offer) {
-            match reader.claim(&offer, index) {
+            match reader.take(&offer, index) {
                 Claim::Lost => {}
                 won => return Some((*offer.value + index, won)),
             }
@@ -30,7 +30,7 @@ pub(super) fn take(reader: &OfferReader<First>) -> Option<(u32, Claim)> {
     }
 }
 
-/// Two threads that each try to claim one item.
+/// Two threads that each try to take one item.
 struct Readers(
     StdArc<OfferReader<First>>,
     [JoinHandle<Option<(u32, Claim)>>; 2],
@@ -43,11 +43,11 @@ impl Readers {
         Readers(reader, threads)
     }
 
-    /// Returns their claims in the order of the items, followed by the claims of all items that are left.
+    /// Returns their takes in the order of the items, followed by the takes of all items that are left.
     fn finish(self) -> (Vec<u32>, Vec<Claim>) {
-        let mut claims = Vec::from_iter(self.1.into_iter().filter_map(|it| it.join().unwrap()));
-        claims.sort_by_key(|it| it.0);
-        claims
+        let mut takes = Vec::from_iter(self.1.into_iter().filter_map(|it| it.join().unwrap()));
+        takes.sort_by_key(|it| it.0);
+        takes
             .into_iter()
             .chain(std::iter::from_fn(|| take(&self.0)))
             .unzip()
@@ -55,26 +55,26 @@ impl Readers {
 }
 
 #[test]
-fn an_item_is_claimed_once_or_withdrawn_and_the_claimed_ones_are_a_prefix() {
+fn an_item_is_taken_once_or_withdrawn_and_the_taken_ones_are_a_prefix() {
     check(3, || {
         let (mut writer, reader) = offers(2);
         let first = First::new(0);
         writer.publish(3, || first.clone()).unwrap();
         let readers = Readers::spawn(reader);
-        let claimed = writer.withdraw().index();
-        assert_eq!(readers.finish().0, Vec::from_iter(0..claimed));
+        let taken = writer.withdraw().index();
+        assert_eq!(readers.finish().0, Vec::from_iter(0..taken));
         assert_eq!(StdArc::strong_count(&first), 1, "the offer is kept");
     });
 }
 
 #[test]
-fn the_items_that_stay_after_a_withdrawal_are_claimed_once() {
+fn the_items_that_stay_after_a_withdrawal_are_taken_once() {
     check(2, || {
         let (mut writer, reader) = offers(2);
         publish(&mut writer, 0..4).unwrap();
         let readers = Readers::spawn(reader);
-        let claimed = writer.withdraw().index();
-        publish(&mut writer, claimed..3).unwrap();
+        let taken = writer.withdraw().index();
+        publish(&mut writer, taken..3).unwrap();
         assert_eq!(readers.finish().0, [0, 1, 2]);
     });
 }
@@ -104,7 +104,7 @@ fn the_writer_passes_over_a_slot_that_a_preempted_reader_is_copying() {
 }
 
 #[test]
-fn an_old_copy_claims_nothing_from_a_slot_that_was_reused() {
+fn an_old_copy_takes_nothing_from_a_slot_that_was_reused() {
     check(3, || {
         let (mut writer, reader) = offers(1);
         publish(&mut writer, 0..1).unwrap();
@@ -116,21 +116,21 @@ fn an_old_copy_claims_nothing_from_a_slot_that_was_reused() {
 }
 
 #[test]
-fn the_claim_of_a_watched_item_is_seen_by_the_writer_or_reported_by_its_reader() {
+fn the_take_of_a_watched_item_is_seen_by_the_writer_or_reported_by_its_reader() {
     check(3, || {
         let (mut writer, reader) = offers(1);
         publish(&mut writer, 0..2).unwrap();
         let readers = Readers::spawn(reader);
         let is_watched = writer.watch(Place::new(0, 1));
         assert!(is_watched || writer.cursor() == Place::new(1, 0));
-        let claims = readers.finish().1;
-        assert_eq!(claims[0], Claim::Won);
-        assert!(!is_watched || claims[1] == Claim::Watched);
+        let takes = readers.finish().1;
+        assert_eq!(takes[0], Claim::Won);
+        assert!(!is_watched || takes[1] == Claim::Watched);
     });
 }
 
 #[test]
-fn the_writer_sees_no_ack_without_its_claim_and_no_claim_without_its_worker() {
+fn the_writer_sees_no_ack_without_its_take_and_no_take_without_its_worker() {
     check(3, || {
         let (mut writer, reader) = offers(1);
         publish(&mut writer, 0..2).unwrap();

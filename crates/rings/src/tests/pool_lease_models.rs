@@ -25,8 +25,8 @@ enum Fault {
     WakerDoesNotArm,
     /// A worker sets the lease's bit before it counts as waiting.
     ArmedBeforeWait,
-    /// A worker keeps an entry although its claim has failed.
-    LostClaimKept,
+    /// A worker keeps an entry although its take has failed.
+    LostTakeKept,
     /// The shard reads the cursor before it revokes the lease.
     ReadBeforeRevocation,
     /// The cursor does not know the watermark.
@@ -43,7 +43,7 @@ enum Fault {
 enum Scenario {
     /// Both entries are appended under the lease, and one worker is asleep already.
     Leased,
-    /// The same, but that worker never waits, and makes one claim between the appends.
+    /// The same, but that worker never waits, and makes one take between the appends.
     Busy,
     /// The second entry is in another block, and the shard cuts the link once the cursor has left the first.
     NextBlock,
@@ -56,7 +56,7 @@ const ENTRIES: u32 = 2;
 const LEASE_BIT: u64 = 2;
 
 const SLEEPS: &str = "a worker sleeps beside an entry";
-const NOT_ONCE: &str = "an entry is lost or claimed twice";
+const NOT_ONCE: &str = "an entry is lost or taken twice";
 
 const CASES: [(Scenario, Option<(Fault, &str)>); 8] = [
     (Scenario::Leased, None),
@@ -65,7 +65,7 @@ const CASES: [(Scenario, Option<(Fault, &str)>); 8] = [
     (Scenario::Revoked, None),
     (Scenario::Leased, Some((Fault::WakerDoesNotArm, SLEEPS))),
     (Scenario::Busy, Some((Fault::ArmedBeforeWait, SLEEPS))),
-    (Scenario::Revoked, Some((Fault::LostClaimKept, NOT_ONCE))),
+    (Scenario::Revoked, Some((Fault::LostTakeKept, NOT_ONCE))),
     (
         Scenario::Revoked,
         Some((Fault::ReadBeforeRevocation, NOT_ONCE)),
@@ -127,8 +127,8 @@ impl Pool {
         }
     }
 
-    /// Claims an entry under the lease, or else an offer.
-    fn claim(&self, block: &mut Arc<Link>) -> Option<u32> {
+    /// Takes an entry under the lease, or else an offer.
+    fn take(&self, block: &mut Arc<Link>) -> Option<u32> {
         loop {
             let Some((ordinal, _, found)) = self.cursor.look(&self.taken, block) else {
                 continue;
@@ -137,8 +137,7 @@ impl Pool {
                 return take(&self.offers).map(|(entry, _)| entry);
             }
             let Found::Record(_) = found else { return None };
-            if self.taken.advance(ordinal, ordinal + 1) || self.fault == Some(Fault::LostClaimKept)
-            {
+            if self.taken.advance(ordinal, ordinal + 1) || self.fault == Some(Fault::LostTakeKept) {
                 return Some(ordinal as u32);
             }
         }
@@ -155,7 +154,7 @@ impl Pool {
             arm();
         }
         let has_entry = || !self.offers.is_empty() || self.cursor.has_record(&self.taken);
-        (self.claim(block)).inspect(|_| seat.end_wait(&self.idle, has_entry, wake))
+        (self.take(block)).inspect(|_| seat.end_wait(&self.idle, has_entry, wake))
     }
 }
 
@@ -183,13 +182,13 @@ fn run(scenario: Scenario, fault: Option<Fault>) {
     }
     racing.push(thread::spawn(one));
 
-    let (mut claimed, mut block) = (Vec::new(), Arc::clone(&first));
+    let (mut entries, mut block) = (Vec::new(), Arc::clone(&first));
     let mut writer = BlockWriter::new(StdArc::clone(&first.block));
     pool.append(&mut writer, 0);
     match scenario {
         Scenario::Leased => pool.append(&mut writer, 0),
         Scenario::Busy => {
-            claimed.extend(pool.claim(&mut block));
+            entries.extend(pool.take(&mut block));
             pool.append(&mut writer, 0);
         }
         Scenario::NextBlock => {
@@ -218,17 +217,17 @@ fn run(scenario: Scenario, fault: Option<Fault>) {
             entry.is_some() || is_woken.load(Ordering::Relaxed),
             "{SLEEPS}"
         );
-        claimed.extend(entry);
+        entries.extend(entry);
     }
-    claimed.extend(std::iter::from_fn(|| pool.claim(&mut block)));
-    claimed.sort_unstable();
-    assert_eq!(claimed, [0, 1], "{NOT_ONCE}");
+    entries.extend(std::iter::from_fn(|| pool.take(&mut block)));
+    entries.sort_unstable();
+    assert_eq!(entries, [0, 1], "{NOT_ONCE}");
 }
 
 #[test]
-fn each_entry_is_claimed_once_and_no_worker_sleeps_beside_one() {
+fn each_entry_is_taken_once_and_no_worker_sleeps_beside_one() {
     check_each(
-        "tests::pool_lease_models::each_entry_is_claimed_once_and_no_worker_sleeps_beside_one",
+        "tests::pool_lease_models::each_entry_is_taken_once_and_no_worker_sleeps_beside_one",
         &CASES,
         |(_, fault)| fault.map(|it| it.1),
         |(scenario, fault)| {
@@ -258,7 +257,7 @@ enum Rise {
 /// The watermark's count at ordinal 0.
 const ZERO: u64 = 7;
 
-const UNSTORED: &str = "an entry is claimed before it is stored";
+const UNSTORED: &str = "an entry is taken before it is stored";
 const NEEDLESS: &str = "a worker is woken without an entry";
 
 const RISES: [(Rise, Option<(Fault, &str)>); 8] = [
@@ -350,26 +349,26 @@ fn run_with_watermark(rise: Rise, fault: Option<Fault>) {
     }
 
     polled.push(racing.join().unwrap());
-    let (mut claimed, mut block) = (Vec::new(), first);
+    let (mut entries, mut block) = (Vec::new(), first);
     for (entry, is_woken) in polled {
         assert!(
             entry.is_some() || is_woken.load(Ordering::Relaxed),
             "{SLEEPS}"
         );
-        claimed.extend(entry);
+        entries.extend(entry);
     }
-    claimed.extend(std::iter::from_fn(|| pool.claim(&mut block)));
-    claimed.sort_unstable();
+    entries.extend(std::iter::from_fn(|| pool.take(&mut block)));
+    entries.sort_unstable();
     let stored = (watermark.end() - ZERO) as u32;
-    assert!(claimed.iter().all(|&it| it < stored), "{UNSTORED}");
-    assert_eq!(claimed, Vec::from_iter(0..stored), "{NOT_ONCE}");
+    assert!(entries.iter().all(|&it| it < stored), "{UNSTORED}");
+    assert_eq!(entries, Vec::from_iter(0..stored), "{NOT_ONCE}");
     assert!(!pool.cursor.has_record(&pool.taken), "{NEEDLESS}");
 }
 
 #[test]
-fn workers_claim_only_stored_entries_and_are_woken_for_each() {
+fn workers_take_only_stored_entries_and_are_woken_for_each() {
     check_each(
-        "tests::pool_lease_models::workers_claim_only_stored_entries_and_are_woken_for_each",
+        "tests::pool_lease_models::workers_take_only_stored_entries_and_are_woken_for_each",
         &RISES,
         |(_, fault)| fault.map(|it| it.1),
         |(rise, fault)| {

@@ -14,7 +14,7 @@ use super::compatibility::Strategy;
 use super::jobs::lifecycle::{Operation, Outcome};
 use super::jobs::namespaces::TenantChange;
 use super::jobs::queue::{Job, Reach, THREAD_NAME};
-use super::link::LinkClaim;
+use super::link::LinkGuard;
 use super::placement::Placement;
 use super::policies::InitialPolicies;
 use super::policies::fields::{DEAD_LETTER_POLICY, PolicyField};
@@ -45,11 +45,11 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     /// Recovers the catalog and starts its thread, which exits when the handle is dropped. The
-    /// returned channel closes once that thread has closed the store and given up `claim`.
+    /// returned channel closes once that thread has closed the store and given up `guard`.
     pub(crate) fn start(
         runtime: &Runtime,
         options: CatalogOptions,
-        claim: Option<LinkClaim>,
+        guard: Option<LinkGuard>,
     ) -> io::Result<(Catalog, ReplyFrom<()>)> {
         let store = match options.member.clone() {
             Some(member) => Store::Cluster(Replicated::new(member)),
@@ -58,15 +58,15 @@ impl Catalog {
         let (jobs, receiver) = unbounded();
         let jobs = Arc::new(jobs);
         // First, so that a topic is either found by the recovery or reported.
-        if let Some(claim) = &claim {
-            claim.connect(&jobs, store.downgrade());
+        if let Some(guard) = &guard {
+            guard.connect(&jobs, store.downgrade());
         }
         let worker = Worker::recover(store, runtime, options)?;
         let published = Arc::clone(&worker.published);
         let (exit, exited) = reply();
         spawn_named(THREAD_NAME, move || {
             worker.run(&receiver);
-            drop(claim);
+            drop(guard);
             exit.send(());
         })?;
         Ok((Catalog { jobs, published }, exited))

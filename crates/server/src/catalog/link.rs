@@ -19,21 +19,21 @@ pub struct Link(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    is_claimed: AtomicBool,
+    is_acquired: AtomicBool,
     jobs: ArcSwap<Weak<Sender<Job>>>,
     database: ArcSwap<Weak<Kv>>,
 }
 
 /// The right to be the only server of an engine, until this is dropped.
 #[derive(Debug)]
-pub struct LinkClaim(Link);
+pub struct LinkGuard(Link);
 
 impl Link {
     /// Returns `None` while another server has the engine.
     #[must_use]
-    pub fn claim(&self) -> Option<LinkClaim> {
-        let is_taken = self.0.is_claimed.swap(true, Ordering::AcqRel);
-        (!is_taken).then(|| LinkClaim(self.clone()))
+    pub fn acquire(&self) -> Option<LinkGuard> {
+        let is_taken = self.0.is_acquired.swap(true, Ordering::AcqRel);
+        (!is_taken).then(|| LinkGuard(self.clone()))
     }
 
     /// Returns the server's open database, for a backup.
@@ -81,7 +81,7 @@ impl Link {
     }
 }
 
-impl LinkClaim {
+impl LinkGuard {
     pub(super) fn connect(&self, jobs: &Arc<Sender<Job>>, database: Weak<Kv>) {
         let state = &self.0.0;
         state.jobs.store(Arc::new(Arc::downgrade(jobs)));
@@ -89,8 +89,8 @@ impl LinkClaim {
     }
 }
 
-impl Drop for LinkClaim {
+impl Drop for LinkGuard {
     fn drop(&mut self) {
-        self.0.0.is_claimed.store(false, Ordering::Release);
+        self.0.0.is_acquired.store(false, Ordering::Release);
     }
 }

@@ -47,7 +47,7 @@ pub(crate) use jobs::admission::{Applicant, Checked, initial_subscription_refusa
 pub(crate) use jobs::lifecycle::{Operation, Outcome};
 pub(crate) use jobs::namespaces::{TenantChange, check_deletable};
 pub(crate) use jobs::reservations::Reservation;
-pub use link::{Link, LinkClaim};
+pub use link::{Link, LinkGuard};
 pub(crate) use policies::InitialPolicies;
 pub(crate) use policies::fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use policies::persistence::{PERSISTENCE_POLICY, Persistence};

@@ -40,7 +40,7 @@ impl From<ConsumerKey> for Endpoint {
     }
 }
 
-/// The producer or consumer that has claimed a name.
+/// The producer or consumer that has registered a name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {
     pub(crate) connection: ConnectionId,

@@ -3,8 +3,8 @@
 //! The clients of one topic may be connected to different shards, so all shards share the registry.
 //! It changes only when a producer or consumer opens or closes, and no call blocks.
 
-mod claims;
 mod ids;
+mod registrations;
 
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
@@ -14,21 +14,21 @@ use pelton_shard::{ReplyFrom, ReplyTo, reply};
 
 use crate::error::Refusal;
 use crate::topic::namespace_of;
-pub(crate) use claims::{Attached, Claim, Claims, Registration};
 pub(crate) use ids::{ConnectionId, ConnectionKey, ConsumerKey, Endpoint, Owner, ProducerKey};
+pub(crate) use registrations::{Attached, Claim, Registration, Registrations};
 
 /// The name under which a whole topic is fenced.
 const WHOLE_TOPIC: &str = "";
 
-/// The claims of all connections, and the fences that keep new ones out during a deletion.
+/// The registrations of all connections, and the fences that keep new ones out during a deletion.
 ///
-/// A claim is added before fences are checked, so either the claimant sees a fence or the code that
-/// set the fence sees the claim.
+/// A registration is added before fences are checked, so either its owner sees a fence or the code that
+/// set the fence sees the registration.
 #[derive(Debug)]
 pub(crate) struct Registry {
-    producers: Claims,
-    consumers: Claims,
-    fences: Claims,
+    producers: Registrations,
+    consumers: Registrations,
+    fences: Registrations,
     /// One per shard, set when the shard starts to listen.
     inboxes: Vec<OnceLock<(QueueSender<OwnerCall>, Waker)>>,
 }
@@ -54,60 +54,60 @@ pub(crate) struct OwnerCall {
     pub(crate) reply: ReplyTo<bool>,
 }
 
-/// A new claim, and the oldest other registration of its name.
-type Claimed = (Claim, Option<Arc<Registration>>);
+/// The guard of a new registration, and the oldest other one of its name.
+type Registered = (Claim, Option<Arc<Registration>>);
 
 impl Registry {
     pub(crate) fn new(shards: usize) -> Registry {
         Registry {
-            producers: Claims::default(),
-            consumers: Claims::default(),
-            fences: Claims::default(),
+            producers: Registrations::default(),
+            consumers: Registrations::default(),
+            fences: Registrations::default(),
             inboxes: (0..shards).map(|_| OnceLock::new()).collect(),
         }
     }
 
     /// Returns the producers, by producer name.
-    pub(crate) fn producers(&self) -> &Claims {
+    pub(crate) fn producers(&self) -> &Registrations {
         &self.producers
     }
 
     /// Returns the consumers, by subscription name.
-    pub(crate) fn consumers(&self) -> &Claims {
+    pub(crate) fn consumers(&self) -> &Registrations {
         &self.consumers
     }
 
-    pub(crate) fn claim_producer(
+    pub(crate) fn register_producer(
         &self,
         topic: &str,
         name: &str,
         owner: Owner,
-    ) -> Result<Claimed, Refusal> {
-        let claimed = self.producers.claim(topic, name, Some(owner));
+    ) -> Result<Registered, Refusal> {
+        let registered = self.producers.register(topic, name, Some(owner));
         self.check_fences(topic, None)?;
-        Ok(claimed)
+        Ok(registered)
     }
 
-    pub(crate) fn claim_consumer(
+    pub(crate) fn register_consumer(
         &self,
         topic: &str,
         subscription: &str,
         owner: Owner,
-    ) -> Result<Claimed, Refusal> {
-        let claimed = self.consumers.claim(topic, subscription, Some(owner));
+    ) -> Result<Registered, Refusal> {
+        let registered = self.consumers.register(topic, subscription, Some(owner));
         self.check_fences(topic, Some(subscription))?;
-        Ok(claimed)
+        Ok(registered)
     }
 
-    /// Refuses new claims on a subscription, or on a whole topic, until the guard is dropped.
+    /// Refuses new registrations on a subscription, or on a whole topic, until the guard is dropped.
     pub(crate) fn fence(&self, topic: &str, subscription: Option<&str>) -> Claim {
         let name = subscription.unwrap_or(WHOLE_TOPIC);
-        self.fences.claim(topic, name, None).0
+        self.fences.register(topic, name, None).0
     }
 
-    /// Refuses new claims on all topics of a namespace until the guard is dropped.
+    /// Refuses new registrations on all topics of a namespace until the guard is dropped.
     pub(crate) fn fence_namespace(&self, namespace: &str) -> Claim {
-        self.fences.claim(namespace, WHOLE_TOPIC, None).0
+        self.fences.register(namespace, WHOLE_TOPIC, None).0
     }
 
     /// Returns whether a producer or consumer is attached to a topic, or about to be.
@@ -173,23 +173,23 @@ mod tests {
     };
 
     #[test]
-    fn dropping_a_claim_releases_only_its_registration() {
+    fn dropping_a_guard_releases_only_its_registration() {
         let registry = Registry::new(1);
-        let (first, conflict) = registry.claim_producer("t", "p", OWNER).unwrap();
+        let (first, conflict) = registry.register_producer("t", "p", OWNER).unwrap();
         assert!(conflict.is_none());
-        let (_second, conflict) = registry.claim_producer("t", "p", OWNER).unwrap();
+        let (_second, conflict) = registry.register_producer("t", "p", OWNER).unwrap();
         drop(first);
         assert!(conflict.unwrap().is_released());
         assert_eq!(registry.producers().of("t", "p").len(), 1);
     }
 
     #[test]
-    fn a_fence_refuses_claims_in_its_scope() {
+    fn a_fence_refuses_registrations_in_its_scope() {
         let registry = Registry::new(1);
         let admits = || {
             (
-                registry.claim_consumer("t", "s", OWNER).is_ok(),
-                registry.claim_producer("t", "s", OWNER).is_ok(),
+                registry.register_consumer("t", "s", OWNER).is_ok(),
+                registry.register_producer("t", "s", OWNER).is_ok(),
             )
         };
         for (scope, expected) in [(Some("s"), (false, true)), (None, (false, false))] {

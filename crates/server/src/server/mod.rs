@@ -22,7 +22,7 @@ pub use options::{ServerOptions, ShardPorts};
 use crate::admin::{self, AdminHandle, MetricsDetail, NodeLink, Relayed};
 use crate::advertised::{Advertised, Urls};
 use crate::auth::{ConfigError, Security};
-use crate::catalog::{Catalog, CatalogOptions, LinkClaim};
+use crate::catalog::{Catalog, CatalogOptions, LinkGuard};
 use crate::member::Member;
 use crate::pulsar::{self, Relay};
 use crate::registry::Registry;
@@ -62,7 +62,7 @@ pub struct BoundServer {
     advertised: Advertised,
     admin: Option<std::net::TcpListener>,
     metrics_detail: MetricsDetail,
-    claim: Option<LinkClaim>,
+    guard: Option<LinkGuard>,
     member: Option<Member>,
     node: Option<(NodeLink, Relayed)>,
     relay: Option<Relay>,
@@ -121,7 +121,7 @@ impl BoundServer {
             urls,
             admin: None,
             metrics_detail: MetricsDetail::default(),
-            claim: None,
+            guard: None,
             member: None,
             node: None,
             relay: None,
@@ -153,9 +153,9 @@ impl BoundServer {
         self.security.requires_auth()
     }
 
-    /// Shares the engine with the program that holds the [`Link`](crate::Link) of `claim`.
-    pub fn embed(&mut self, claim: LinkClaim) {
-        self.claim = Some(claim);
+    /// Shares the engine with the program that holds the [`Link`](crate::Link) of `guard`.
+    pub fn embed(&mut self, guard: LinkGuard) {
+        self.guard = Some(guard);
     }
 
     /// Warns of remotely reachable ports that undermine the authentication of the server.
@@ -197,7 +197,7 @@ impl BoundServer {
         if self.requires_auth() && self.member.as_ref().is_none_or(Member::is_front) {
             self.warn_of_insecure_ports();
         }
-        let (options, is_embedded) = (self.options, self.claim.is_some());
+        let (options, is_embedded) = (self.options, self.guard.is_some());
         let registry = Arc::new(Registry::new(self.plain.len()));
         let catalog_options = CatalogOptions {
             durability: options.durability,
@@ -206,7 +206,7 @@ impl BoundServer {
             member: self.member.clone(),
         };
         let (catalog, stopped) =
-            Catalog::start(runtime, catalog_options, self.claim).map_err(StartError::Catalog)?;
+            Catalog::start(runtime, catalog_options, self.guard).map_err(StartError::Catalog)?;
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),

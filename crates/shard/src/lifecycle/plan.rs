@@ -7,7 +7,7 @@ use std::sync::Arc;
 use pelton_broker::{Isolation, TOPIC_PREFIX, TopicRecord, join_amendments};
 use pelton_ordered::OrderedMap;
 use pelton_sys::{
-    Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, ThreadPolicy, cpus_allowed,
+    Clock, CpuReservation, DiskChoice, SpinInput, SpinVerdict, ThreadPolicy, cpus_allowed,
     format_cpu_list, log, logging, quota, raise_open_files, raise_open_files_on_demand,
     spin_verdict, system_time_us, thread_policy,
 };
@@ -79,13 +79,13 @@ impl Plan {
         let (mut notes, mut failures) = (Vec::new(), Vec::new());
         // Before the directory is touched, so that a bad CPU list does not change its shards.
         let cpus = match (options.cpus.as_deref(), options.pin) {
-            (None, false) => CpuClaim::default(),
-            (None, true) => CpuClaim::take(options.shards, None).unwrap_or_else(|why| {
+            (None, false) => CpuReservation::default(),
+            (None, true) => CpuReservation::take(options.shards, None).unwrap_or_else(|why| {
                 notes.push(format!("not pinned: {why}"));
                 failures.push((FailureKind::PinFailed, format!("not pinned: {why}")));
-                CpuClaim::default()
+                CpuReservation::default()
             }),
-            (list, _) => CpuClaim::take(options.shards, list).map_err(OpenError::Cpus)?,
+            (list, _) => CpuReservation::take(options.shards, list).map_err(OpenError::Cpus)?,
         };
         let spin = decide_spin(&options, cpus.cpus());
         notes.insert(0, format!("spinning: {spin}"));

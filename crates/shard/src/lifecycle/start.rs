@@ -13,8 +13,8 @@ use pelton_broker::{
 };
 use pelton_ordered::OrderedSet;
 use pelton_sys::{
-    AnchoredPath, CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, log, pin,
-    pool_threads,
+    AnchoredPath, CpuReservation, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, log,
+    pin, pool_threads,
 };
 
 use crate::backend::huge_pages::PoolPages;
@@ -67,7 +67,7 @@ pub(crate) struct Resources {
     /// Declared first, so that it is gone when the directory is unlocked.
     attached: OnceLock<Box<dyn Attachment>>,
     data_dir: Option<DataDir>,
-    cpus: CpuClaim,
+    cpus: CpuReservation,
 }
 
 #[derive(Debug)]
@@ -166,7 +166,7 @@ impl Resources {
             .expect("an engine has one attachment");
     }
 
-    pub(super) fn with_cpus(self, cpus: CpuClaim) -> Resources {
+    pub(super) fn with_cpus(self, cpus: CpuReservation) -> Resources {
         Resources { cpus, ..self }
     }
 

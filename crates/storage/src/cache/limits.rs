@@ -204,9 +204,9 @@ impl HeldLimit {
         floor: u64::MAX / 8,
     };
 
-    /// Returns the room of one use, given what the three others claim.
-    pub(crate) fn room_beside(self, claims: [u64; 3]) -> u64 {
-        let taken = claims.iter().map(|&it| it.max(self.floor)).sum();
+    /// Returns the room of one use, given what the three others need.
+    pub(crate) fn room_beside(self, needs: [u64; 3]) -> u64 {
+        let taken = needs.iter().map(|&it| it.max(self.floor)).sum();
         self.bytes.saturating_sub(taken).max(self.floor)
     }
 

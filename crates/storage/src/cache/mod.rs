@@ -181,9 +181,9 @@ pub(crate) struct Cache {
     lent_bytes_max: u64,
     /// While no more than this is lent, deliveries are within that and the limits for both kinds of topic.
     lent_bytes_safe: u64,
-    /// The parts of `held_max` that the broker claims.
+    /// The parts of `held_max` that the broker needs.
     state: StateBytes,
-    /// The limit under which the present backlog was accepted, if those claims have lowered it since.
+    /// The limit under which the present backlog was accepted, if those needs have lowered it since.
     accepted_max: u64,
     overdraft_bytes: u64,
     copies: Copies,
@@ -266,17 +266,17 @@ impl Cache {
             (self.held_max.floor.min(limit.deliveries())).min(self.lent_bytes_max);
     }
 
-    /// See [`crate::Log::claim_state`].
-    pub(crate) fn claim_state(&mut self, claims: StateBytes) -> StateBytes {
-        if claims != self.state {
+    /// See [`crate::Log::set_state_needs`].
+    pub(crate) fn set_state_needs(&mut self, needs: StateBytes) -> StateBytes {
+        if needs != self.state {
             self.accepted_max = self.accepted_bytes_max().min(self.backlog_need());
-            self.state = claims;
+            self.state = needs;
             self.fit_limits();
         }
-        let (backlog, lent) = (self.backlog_claim(), self.pool.lent_stored_bytes());
+        let (backlog, lent) = (self.needed_by_backlog(), self.pool.lent_stored_bytes());
         StateBytes {
-            tracking: self.held_max.room_beside([backlog, lent, claims.ids]),
-            ids: self.held_max.room_beside([backlog, lent, claims.tracking]),
+            tracking: self.held_max.room_beside([backlog, lent, needs.ids]),
+            ids: self.held_max.room_beside([backlog, lent, needs.tracking]),
         }
     }
 
@@ -620,7 +620,7 @@ impl Cache {
     }
 
     /// Returns what the other uses must leave to the backlog, so that the entries in it can drain.
-    fn backlog_claim(&self) -> u64 {
+    fn needed_by_backlog(&self) -> u64 {
         let limit = BacklogLimit(self.accepted_bytes_max().min(self.backlog_need()));
         (limit.0 + self.overdraft_of(limit)).max(self.backlog_bytes)
     }
@@ -682,7 +682,11 @@ impl Cache {
                 self.backlog_limit().deliveries(),
             );
         }
-        let others = [self.backlog_claim(), self.state.tracking, self.state.ids];
+        let others = [
+            self.needed_by_backlog(),
+            self.state.tracking,
+            self.state.ids,
+        ];
         let limit = (self.held_max.room_beside(others)).min(self.held_max.deliveries_max());
         (self.pool.lent_stored_bytes(), limit)
     }

@@ -95,7 +95,7 @@ pub(crate) struct StoredEntry {
 
 /// Returns the size that the header at the start of `bytes` gives its entry.
 #[inline]
-pub(crate) fn claimed_bytes(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn declared_bytes(bytes: &[u8]) -> Option<usize> {
     let meta = decode_header(bytes.first_chunk()?).meta;
     (meta.offset as usize).checked_add(meta.bytes as usize)
 }

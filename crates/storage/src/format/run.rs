@@ -19,7 +19,7 @@ use crate::entry::EntryMeta;
 use crate::format::Reader;
 use crate::format::builder::BlockBuilder;
 use crate::format::entry::{
-    ENTRY_HEADER_BYTES, StoredEntry, claimed_bytes, decode_entry, decode_header, encode_entry,
+    ENTRY_HEADER_BYTES, StoredEntry, declared_bytes, decode_entry, decode_header, encode_entry,
     times_bytes,
 };
 
@@ -354,7 +354,7 @@ impl<'a> Iterator for Walk<'a> {
     #[inline]
     fn next(&mut self) -> Option<Walked<'a>> {
         let word = Word::of(self.rest).filter(|_| self.has_runs);
-        let bytes = word.map_or_else(|| claimed_bytes(self.rest), |it| Some(it.stored_bytes()));
+        let bytes = word.map_or_else(|| declared_bytes(self.rest), |it| Some(it.stored_bytes()));
         let bytes = bytes.unwrap_or(usize::MAX).min(self.rest.len());
         let stored = self.rest.split_off(..bytes).filter(|it| !it.is_empty())?;
         let entry = match word {

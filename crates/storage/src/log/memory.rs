@@ -32,10 +32,10 @@ impl Log {
         }
     }
 
-    /// Keeps the backlog and deliveries out of the memory that tracking and ids claim. Returns how much each of
+    /// Keeps the backlog and deliveries out of the memory that tracking and ids need. Returns how much each of
     /// those two may have now.
-    pub fn claim_state(&mut self, claims: StateBytes) -> StateBytes {
-        self.topics.cache_mut().claim_state(claims)
+    pub fn set_state_needs(&mut self, needs: StateBytes) -> StateBytes {
+        self.topics.cache_mut().set_state_needs(needs)
     }
 
     /// Recycles all buffers that deliveries have dropped. A turn checks only a few, so an idle log

@@ -80,14 +80,15 @@ impl Spooling<'_> {
         tail.is_none_or(|(ready, it)| it.set_needs_notice(needs_notice, ready))
     }
 
-    /// Makes the next append that its sender does not claim [tell the shard](crate::Appender::wake). Returns `false` if
-    /// the tail has to be reconciled first.
+    /// Makes the next append that its sender does not undertake [tell the shard](crate::Appender::wake). Returns
+    /// `false` if the tail has to be reconciled first.
     #[must_use]
-    pub fn watch_unclaimed(&mut self, slot: TopicSlot) -> bool {
+    pub fn watch_not_undertaken(&mut self, slot: TopicSlot) -> bool {
         self.topics.get(slot).is_some_and(|topic| {
             let end = topic.buffers().watch_after_appends();
             let tail = topic.watermarked();
-            (end.zip(tail)).is_some_and(|(end, it)| end == topic.end() || it.is_claimed_below(end))
+            (end.zip(tail))
+                .is_some_and(|(end, it)| end == topic.end() || it.is_undertaken_below(end))
         })
     }
 }

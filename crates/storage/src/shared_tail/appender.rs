@@ -154,22 +154,22 @@ impl Appender {
         self.sleepers = self.sleepers & !HOLD | if holds { HOLD } else { 0 };
     }
 
-    /// [Claims](Spooler::claim) the sender's `own` entries, the last of which it has just appended with its wake-ups
-    /// held. Returns whether the shard has to be notified before they are written.
+    /// [Undertakes](Spooler::undertake) the sender's `own` entries, the last of which it has just appended with its
+    /// wake-ups held. Returns whether the shard has to be notified before they are written.
     ///
-    /// Whoever takes the shard's bit from a cell has to get the entry written. With a claim that is done, and the bit
-    /// moves on to the next cell. So a sender that is stuck in its write delays no later entry.
+    /// Whoever takes the shard's bit from a cell has to get the entry written. With an undertaking that is done,
+    /// and the bit moves on to the next cell. So a sender that is stuck in its write delays no later entry.
     #[inline]
     #[must_use]
-    pub fn claim(&mut self, spooler: &Spooler, own: Range<u64>) -> bool {
-        let (last, is_claimed) = (own.end - 1, spooler.claim(own));
+    pub fn undertake(&mut self, spooler: &Spooler, own: Range<u64>) -> bool {
+        let (last, is_undertaken) = (own.end - 1, spooler.undertake(own));
         let has_duty = self.sleepers & SHARD != 0;
         self.sleepers &= !SHARD;
         let pass_on = |buffer: &EntryBuf| {
             let block = buffer.shared_block();
             block.pass_over((last - block.header().position(0).entry) as u32, SHARD)
         };
-        has_duty && !(is_claimed && self.block().is_some_and(pass_on))
+        has_duty && !(is_undertaken && self.block().is_some_and(pass_on))
     }
 
     /// Returns the block of its last append, unless it has let go of that.

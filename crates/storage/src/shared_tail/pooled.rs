@@ -29,7 +29,7 @@ pub struct PoolLease {
 /// What a worker finds at the cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AtCursor {
-    /// An entry that can be claimed.
+    /// An entry that can be taken.
     Entry {
         /// Its ordinal.
         ordinal: u64,
@@ -74,9 +74,9 @@ impl PoolLease {
         self.number(self.lease.taken()) - 1
     }
 
-    /// Claims the entry that a [`PoolReader`] has found.
+    /// Takes the entry that a [`PoolReader`] has found.
     #[inline(always)]
-    pub fn claim(&self, ordinal: u64) -> Claim {
+    pub fn take(&self, ordinal: u64) -> Claim {
         let next = ordinal.wrapping_add(1);
         match self.lease.advance(ordinal, next) {
             false => Claim::Lost,
@@ -86,12 +86,12 @@ impl PoolLease {
         }
     }
 
-    /// Makes the claim that follows `delivered` messages [`Claim::Watched`]. Returns `false` if it has been
+    /// Makes the take that follows `delivered` messages [`Claim::Watched`]. Returns `false` if it has been
     /// made already.
     pub fn watch(&self, delivered: u64) -> bool {
         let ordinal = (delivered + 1).wrapping_sub(self.number_offset);
         self.watched.store(ordinal, Ordering::Relaxed);
-        // This changes nothing, but a later claim acquires the store above.
+        // This changes nothing, but a later take acquires the store above.
         self.lease.advance(ordinal, ordinal)
     }
 

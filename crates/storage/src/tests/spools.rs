@@ -93,7 +93,7 @@ impl Run {
         let (own, tail) = (at.unwrap().entry..self.sent + 1, self.appender.tail());
         let spooler = tail.spooler().unwrap();
         self.sent += 1;
-        if spooler.may_write(own.clone()) && spooler.claim(own) {
+        if spooler.may_write(own.clone()) && spooler.undertake(own) {
             let _ = spooler.write(self.sent, tail, Some(&self.appender));
         }
         tail.watermark().unwrap().end() == self.sent

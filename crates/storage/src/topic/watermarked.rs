@@ -78,21 +78,24 @@ impl WatermarkedTail {
         self.spooler.as_deref().filter(|_| self.is_spooling)
     }
 
-    /// Returns whether each entry before the ordinal `end` is passed or has been claimed.
-    pub(crate) fn is_claimed_below(&self, end: u64) -> bool {
-        (self.used_spooler()).is_some_and(|it| it.claims().cover(&self.watermark, self.entry(end)))
+    /// Returns whether each entry before the ordinal `end` is passed or has been undertaken.
+    pub(crate) fn is_undertaken_below(&self, end: u64) -> bool {
+        (self.used_spooler())
+            .is_some_and(|it| it.undertakings().cover(&self.watermark, self.entry(end)))
     }
 
     /// Returns whether the entries before the ordinal `end` get their receipts without a commit.
     pub(super) fn needs_no_commit(&self, end: u64) -> bool {
-        (self.used_spooler())
-            .is_some_and(|it| !it.claims().leave_to_owner(&self.watermark, self.entry(end)))
+        (self.used_spooler()).is_some_and(|it| {
+            !it.undertakings()
+                .leave_to_owner(&self.watermark, self.entry(end))
+        })
     }
 
     /// See [`crate::Spooling::set_needs_notice`]. The log has adopted the entries before `ready`.
     pub(crate) fn set_needs_notice(&self, needs_notice: bool, ready: u64) -> bool {
         self.used_spooler().is_none_or(|spooler| {
-            spooler.claims().set_needs_notice(needs_notice);
+            spooler.undertakings().set_needs_notice(needs_notice);
             !needs_notice || self.passed() <= ready
         })
     }

@@ -2,10 +2,10 @@
 
 pub(crate) mod affinity;
 pub(crate) mod cgroup;
-pub(crate) mod claim;
 pub(crate) mod list;
 pub(crate) mod priority;
 pub(crate) mod process;
+pub(crate) mod reservation;
 mod signals;
 pub(crate) mod spawn;
 pub(crate) mod spin;

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | A ring, a handler or a connection | Once the consumer says that it has received it | Until the consumer's next rewind or failover, or the entry's next delivery |
 //! | The same, with an ack timeout | Once its timeout runs | While that timeout runs |
-//! | A pool | Once a worker has claimed it | Until the entry is offered again |
+//! | A pool | Once a worker has taken it | Until the entry is offered again |
 //!
 //! A delivery that is not current is *stale*. The same consumer may hold the entry again, so the
 //! entry's state cannot tell the two deliveries apart. Their numbers do.
@@ -173,7 +173,7 @@ impl Deliveries {
         }
     }
 
-    /// Starts the timeouts of the entries that workers have claimed, and checks the workers, as far as
+    /// Starts the timeouts of the entries that workers have taken, and checks the workers, as far as
     /// that is due.
     pub(super) fn tick(
         &mut self,
@@ -182,10 +182,10 @@ impl Deliveries {
         window: &Window,
         cx: &mut Ctx,
     ) {
-        pools.tick(info, cx, |port, (claimed, first_number), due_ns| {
-            let held = window.runs(claimed.clone(), |it| it == State::Held(port));
+        pools.tick(info, cx, |port, (taken, first_number), due_ns| {
+            let held = window.runs(taken.clone(), |it| it == State::Held(port));
             for ordinal in held.flatten() {
-                let number = first_number + (ordinal - claimed.start);
+                let number = first_number + (ordinal - taken.start);
                 if self.numbers.is_latest(ordinal, number) {
                     self.numbers.set_timeout(ordinal, number, due_ns);
                 }

@@ -40,7 +40,7 @@ impl Subscription {
     /// Takes back the entries among `ordinals` from one `holder`, or from all. Returns the messages
     /// of those that were held and not merely on offer.
     ///
-    /// It first *recalls* the offers that no worker of a pool has claimed. Those are queued again
+    /// It first *recalls* the offers that no worker of a pool has taken. Those are queued again
     /// without an attempt, and their rate tokens are refunded. No worker can start them after that.
     pub(in crate::subscription) fn take_back(
         &mut self,

@@ -23,7 +23,7 @@ const PASSED_ENTRIES_MAX: u64 = 1 << 16;
 /// page is not in memory.
 const TIMED_ENTRIES_MAX: usize = 1_024;
 
-/// The entries that the workers of a subscription's pools have claimed and not settled.
+/// The entries that the workers of a subscription's pools have taken and not settled.
 pub(in crate::subscription) struct Jobs<'a> {
     cursor: &'a Cursor,
     pools: &'a Pools,
@@ -90,15 +90,15 @@ impl<'a> Jobs<'a> {
         jobs
     }
 
-    /// Returns when a worker has claimed an entry, or `now_ns` if that is unknown, or `None` if it is on offer.
-    fn claimed_ns(&self, ordinal: u64, now_ns: u64) -> Option<u64> {
-        let mut claimed_ns = (!self.pools.is_on_offer(ordinal)).then_some(now_ns)?;
+    /// Returns when a worker has taken an entry, or `now_ns` if that is unknown, or `None` if it is on offer.
+    fn taken_ns(&self, ordinal: u64, now_ns: u64) -> Option<u64> {
+        let mut taken_ns = (!self.pools.is_on_offer(ordinal)).then_some(now_ns)?;
         self.for_each_last(|_, job, started_ns| {
             if job == ordinal {
-                claimed_ns = claimed_ns.min(started_ns);
+                taken_ns = taken_ns.min(started_ns);
             }
         });
-        Some(claimed_ns)
+        Some(taken_ns)
     }
 
     /// Names the oldest running job of each pool. A subscription that has one is not caught up.
@@ -269,13 +269,13 @@ impl Subscription {
             }
             _ => {}
         }
-        // Workers claim without notice. For other consumers, the next pass or ack plans a look.
+        // Workers take entries without notice. For other consumers, the next pass or ack plans a look.
         if needs_look || (!pools.is_empty() && self.backpressure.unacked() > 0) {
             self.samples.plan_look(self.info.id, cx);
         }
         self.samples.oldest = Some((oldest, now_ns));
         // The time for which a job has run is no wait for a worker.
-        (self.samples).check_offers(|it| jobs.claimed_ns(it, now_ns), now_ns);
+        (self.samples).check_offers(|it| jobs.taken_ns(it, now_ns), now_ns);
         found.into_iter().for_each(|it| self.samples.add_found(it));
         self.advance_samples(cx);
     }

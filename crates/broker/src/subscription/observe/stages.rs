@@ -280,13 +280,13 @@ impl Samples {
         self.add_found(sample);
     }
 
-    /// A pool has only a few stopwatches, so its workers time only some claims. For the other
-    /// samples, a look ends the wait for a worker. `claimed_ns` returns `None` for an entry on offer.
-    pub(super) fn check_offers(&mut self, claimed_ns: impl Fn(u64) -> Option<u64>, now_ns: u64) {
+    /// A pool has only a few stopwatches, so its workers time only some takes. For the other
+    /// samples, a look ends the wait for a worker. `taken_ns` returns `None` for an entry on offer.
+    pub(super) fn check_offers(&mut self, taken_ns: impl Fn(u64) -> Option<u64>, now_ns: u64) {
         let untimed = |it: &&mut Sample| it.is_offered && it.stopwatch.is_none();
         for sample in self.list.iter_mut().chain(&mut self.found).filter(untimed) {
-            let claimed_ns = claimed_ns(sample.ordinal);
-            sample.wait_for_worker(claimed_ns.unwrap_or(now_ns), claimed_ns.is_some());
+            let taken_ns = taken_ns(sample.ordinal);
+            sample.wait_for_worker(taken_ns.unwrap_or(now_ns), taken_ns.is_some());
         }
     }
 

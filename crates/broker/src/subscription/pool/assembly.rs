@@ -1,4 +1,4 @@
-//! Holds the chunks of a message back until its last one, so that one worker claims them all.
+//! Holds the chunks of a message back until its last one, so that one worker takes them all.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 #[derive(Debug, Default)]
 pub(crate) struct KeylessOffers {
-    /// The delivery numbers of those that may be unclaimed, in ascending order.
+    /// The delivery numbers of those that may be untaken, in ascending order.
     numbers: VecDeque<u64>,
     places: usize,
     /// How many more are offered before they get all places.
@@ -26,7 +26,7 @@ impl KeylessOffers {
         }
     }
 
-    /// Precedes the offers of a pass. Returns whether those that are unclaimed must be taken back.
+    /// Precedes the offers of a pass. Returns whether those that are untaken must be recalled.
     pub(super) fn set_places(&mut self, places: u32, has_keyed_job: bool, window: u32) -> bool {
         self.places = places as usize;
         has_keyed_job
@@ -49,7 +49,7 @@ impl KeylessOffers {
         while self.numbers.pop_front_if(is_gone).is_some() {}
     }
 
-    /// If all places are taken, returns the offer whose claim frees half of them.
+    /// If all places are occupied, returns the offer whose take frees half of them.
     pub(super) fn awaited(&self) -> Option<u64> {
         (self.is_full()).then(|| self.numbers[self.numbers.len() - 1 - self.places / 2])
     }

@@ -1,11 +1,11 @@
 //! Pools: consumers whose entries go to whichever of their workers is free.
 //!
 //! A pass treats a pool like any consumer. It debits permits and tokens, and marks the entries as held. But
-//! the runs are only *offered*, and an entry is received when a worker *claims* it. An entry that no
-//! worker has claimed can still be [recalled](Subscription::take_back), which refunds its tokens.
+//! the runs are only *offered*, and an entry is received when a worker *takes* it. An entry that no
+//! worker has taken can still be [recalled](Subscription::take_back), which refunds its tokens.
 //!
 //! A pool that is the only consumer of a Shared subscription can also hold a read lease. Its workers then
-//! claim entries straight from the shared tail, and the subscription learns of that when it is reconciled.
+//! take entries straight from the shared tail, and the subscription learns of that when it is reconciled.
 //!
 //! [`Pool`] has the state of one pool. This file connects it to the other parts of the subscription.
 
@@ -45,7 +45,7 @@ const BUSY_OFFERS: u64 = 256;
 #[derive(Debug)]
 pub(crate) struct Pools {
     all: Vec<Pool>,
-    /// The limit on the unclaimed offers of each pool, derived from the rate limits.
+    /// The limit on the untaken offers of each pool, derived from the rate limits.
     by_rate: Amount,
     /// Refunds of tokens that the rate limits have not applied yet.
     refunds: Vec<Refund>,
@@ -106,20 +106,20 @@ impl Pools {
         self.all.iter_mut().find(|it| it.port() == port)
     }
 
-    /// Frees the offers that have been claimed, and with them their blocks.
+    /// Frees the offers that have been taken, and with them their blocks.
     #[inline(never)]
     pub(super) fn observe(&mut self, cx: &mut Ctx) {
         self.all.iter_mut().for_each(|it| it.observe(cx));
     }
 
-    /// Returns the messages on offer that no worker has claimed.
-    pub(crate) fn unclaimed(&self) -> u64 {
-        self.all.iter().map(Pool::unclaimed).sum()
+    /// Returns the messages on offer that no worker has taken.
+    pub(crate) fn untaken(&self) -> u64 {
+        self.all.iter().map(Pool::untaken).sum()
     }
 
-    /// Returns the port, the workers and the unclaimed messages of each pool.
+    /// Returns the port, the workers and the untaken messages of each pool.
     pub(super) fn each(&self) -> impl Iterator<Item = (Port, &dyn PoolWorkers, u64)> {
-        (self.all.iter()).map(|it| (it.port(), it.workers(), it.unclaimed()))
+        (self.all.iter()).map(|it| (it.port(), it.workers(), it.untaken()))
     }
 
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
@@ -192,7 +192,7 @@ impl Pools {
         self.all.iter().filter_map(Pool::next_tick_ns).min()
     }
 
-    /// Runs the ticks that are due, and passes the claims whose ack timeouts start to `start`.
+    /// Runs the ticks that are due, and passes the takes whose ack timeouts start to `start`.
     /// Warns if all workers of a pool hang.
     pub(super) fn tick(
         &mut self,
@@ -202,7 +202,7 @@ impl Pools {
     ) {
         for pool in &mut self.all {
             let port = pool.port();
-            pool.tick(cx, |claimed, due_ns| start(port, claimed, due_ns));
+            pool.tick(cx, |taken, due_ns| start(port, taken, due_ns));
             if pool.check_workers(&cx.consumers[port], cx.now.mono_ns) {
                 // The check itself repeats only once a minute.
                 Warner::default().warn(Warning::WorkersHung, 1, info.names(), cx);
@@ -224,7 +224,7 @@ impl Pools {
         has_room
     }
 
-    /// Removes the unclaimed offers among `ordinals` from one pool, or from all. Unless it returns
+    /// Removes the untaken offers among `ordinals` from one pool, or from all. Unless it returns
     /// `None`, the other offers have to be [published](Pools::publish) again.
     pub(super) fn withdraw(
         &mut self,
@@ -279,12 +279,12 @@ impl Pools {
     /// Returns how many of a subscription's `unacked` messages are not merely on offer. No worker
     /// has seen the offers, so recalling them causes no redelivery.
     pub(crate) fn without_offers(&self, unacked: u64) -> u64 {
-        unacked.saturating_sub(self.unclaimed())
+        unacked.saturating_sub(self.untaken())
     }
 }
 
 impl Subscription {
-    /// Gives the pools permits for what their workers have claimed.
+    /// Gives the pools permits for what their workers have taken.
     #[inline(never)]
     pub(super) fn begin_pool_pass(&mut self, pass: &mut Pass, cx: &mut Ctx) {
         self.pools.observe(cx);

@@ -1,4 +1,4 @@
-//! The core's record of the entries that a pool has been given and that no worker has claimed.
+//! The core's record of the entries that a pool has been given and that no worker has taken.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -29,13 +29,13 @@ impl Amount {
     }
 }
 
-/// The unclaimed rest of an offer.
+/// The untaken rest of an offer.
 #[derive(Debug)]
 struct Open {
     offer: Offer,
     /// The place of its first entry, once it is published.
     place: Place,
-    /// The bytes of the whole offer. They count until its last entry is claimed.
+    /// The bytes of the whole offer. They count until its last entry is taken.
     bytes: u64,
 }
 
@@ -49,7 +49,7 @@ impl Open {
     }
 }
 
-/// The unclaimed entries, in the order of their dispatch.
+/// The untaken entries, in the order of their dispatch.
 #[derive(Debug)]
 pub(super) struct Queue {
     writer: OfferWriter<Offer>,
@@ -57,7 +57,7 @@ pub(super) struct Queue {
     /// The number of offers at the front of `open` that workers can see.
     published: usize,
     amount: Amount,
-    /// The entry whose claim notifies the shard, unless that is known to have happened.
+    /// The entry whose take notifies the shard, unless that is known to have happened.
     watched: Option<Place>,
     /// Whether that has happened since the last [`Queue::end_passed_watch`].
     has_passed_watch: bool,
@@ -79,8 +79,8 @@ impl Queue {
         self.amount
     }
 
-    /// Returns the messages that are unclaimed at this moment, without [observing](Queue::observe) claims.
-    pub(super) fn unclaimed(&self) -> u64 {
+    /// Returns the messages that are untaken at this moment, without [observing](Queue::observe) takes.
+    pub(super) fn untaken(&self) -> u64 {
         let cursor = self.writer.cursor();
         let published = self.open.iter().take(self.published);
         self.amount.messages
@@ -89,8 +89,8 @@ impl Queue {
                 .sum::<u64>()
     }
 
-    /// Returns whether an entry is among the [unclaimed](Queue::unclaimed) ones.
-    pub(super) fn is_unclaimed(&self, ordinal: u64) -> bool {
+    /// Returns whether an entry is among the [untaken](Queue::untaken) ones.
+    pub(super) fn is_untaken(&self, ordinal: u64) -> bool {
         let cursor = self.writer.cursor();
         self.open.iter().enumerate().any(|(index, it)| {
             let ordinals = it.offer.ordinals();
@@ -147,24 +147,24 @@ impl Queue {
         entries
     }
 
-    /// Removes the entries that workers have claimed. Passes each run of them to `claimed`, with the
+    /// Removes the entries that workers have taken. Passes each run of them to `taken`, with the
     /// delivery number of its first entry.
-    pub(super) fn observe(&mut self, claimed: impl FnMut(Range<u64>, u64)) {
+    pub(super) fn observe(&mut self, taken: impl FnMut(Range<u64>, u64)) {
         if self.published > 0 {
             let cursor = self.writer.retire();
-            self.remove_before(cursor, claimed);
+            self.remove_before(cursor, taken);
         }
     }
 
-    /// Spares workers from reporting a watched claim that has been observed. Only a pass may call this:
-    /// a worker reads the watch after its claim, so if it ended earlier, nobody might ask for that pass.
+    /// Spares workers from reporting a watched take that has been observed. Only a pass may call this:
+    /// a worker reads the watch after its take, so if it ended earlier, nobody might ask for that pass.
     pub(super) fn end_passed_watch(&mut self) {
         if std::mem::take(&mut self.has_passed_watch) && self.watched.is_none() {
             self.writer.unwatch();
         }
     }
 
-    fn remove_before(&mut self, cursor: Place, mut claimed: impl FnMut(Range<u64>, u64)) {
+    fn remove_before(&mut self, cursor: Place, mut taken: impl FnMut(Range<u64>, u64)) {
         self.has_passed_watch |= self.watched.take_if(|it| *it < cursor).is_some();
         while self.published > 0
             && let count @ 1.. = self.open[0].entries_before(cursor)
@@ -174,7 +174,7 @@ impl Queue {
                 place,
                 bytes,
             } = &mut self.open[0];
-            claimed(
+            taken(
                 offer.first_ordinal..offer.first_ordinal + u64::from(count),
                 offer.first_number,
             );
@@ -190,19 +190,19 @@ impl Queue {
         }
     }
 
-    /// Removes and returns the unclaimed entries among `ordinals`. A chunked message goes as a whole.
+    /// Removes and returns the untaken entries among `ordinals`. A chunked message goes as a whole.
     /// The others keep their order and their numbers, and must be [published](Queue::publish) again.
     pub(super) fn withdraw(
         &mut self,
         ordinals: &Range<u64>,
-        claimed: impl FnMut(Range<u64>, u64),
+        taken: impl FnMut(Range<u64>, u64),
     ) -> Vec<Offer> {
         let mut removed = Vec::new();
         if !self.open.iter().any(|it| overlaps(&it.offer, ordinals)) {
             return removed;
         }
         let cursor = self.writer.withdraw();
-        self.remove_before(cursor, claimed);
+        self.remove_before(cursor, taken);
         (self.published, self.amount, self.watched) = (0, Amount::default(), None);
         for Open { mut offer, .. } in std::mem::take(&mut self.open) {
             // Split the offer at both ends of the range.
@@ -229,7 +229,7 @@ impl Queue {
         removed
     }
 
-    /// Asks for a notification no later than when the unclaimed entries fit into `low`, or when there is
+    /// Asks for a notification no later than when the untaken entries fit into `low`, or when there is
     /// room for offers that are not published yet. Returns `false` if that time has come.
     pub(super) fn watch(&mut self, low: Amount) -> bool {
         if self.watched.is_some() {

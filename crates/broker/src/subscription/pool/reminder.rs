@@ -1,4 +1,4 @@
-//! Wakes further workers if those that were woken do not claim their entries.
+//! Wakes further workers if those that were woken do not take their entries.
 //!
 //! An application can keep the future of a receive without polling it, as across a `select!`. Such a
 //! worker seems to wait, and takes a wake-up that it never acts on. Waking every worker for each entry
@@ -32,25 +32,25 @@ impl Reminder {
         }
     }
 
-    /// Looks at the pool if that is due. `unclaimed` returns the numbers of the messages that wait.
+    /// Looks at the pool if that is due. `untaken` returns the numbers of the messages that wait.
     pub(super) fn tick(
         &mut self,
         workers: &dyn PoolWorkers,
-        unclaimed: impl FnOnce() -> Range<u64>,
+        untaken: impl FnOnce() -> Range<u64>,
         now_ns: u64,
     ) {
         if self.due_ns.take_if(|it| *it <= now_ns).is_none() {
             return;
         }
         workers.begin_check();
-        let unclaimed = unclaimed();
+        let untaken = untaken();
         // A worker that begins to wait later looks for entries first.
-        if unclaimed.is_empty() || workers.waiting() == 0 {
+        if untaken.is_empty() || workers.waiting() == 0 {
             return;
         }
-        match unclaimed.start < self.given {
+        match untaken.start < self.given {
             true => workers.wake_all(),
-            false => self.set(unclaimed.end, now_ns),
+            false => self.set(untaken.end, now_ns),
         }
     }
 }

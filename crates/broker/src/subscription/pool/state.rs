@@ -28,7 +28,7 @@ pub(crate) struct Pool {
     granter: Granter,
     /// The messages that may be on offer without a rate limit.
     window: u32,
-    /// The current limit on unclaimed offers.
+    /// The current limit on untaken offers.
     limit: Amount,
     queue: Queue,
     assembly: Assembly,
@@ -108,13 +108,13 @@ impl Pool {
     /// Sets the reminder if a producer has asked for that.
     pub(super) fn on_notified(&mut self, consumer: &Consumer, now_ns: u64) {
         if self.workers.is_check_requested() {
-            let unclaimed = unclaimed(&self.queue, self.lease.as_deref(), consumer);
-            self.reminder.set(unclaimed.end, now_ns);
+            let untaken = untaken(&self.queue, self.lease.as_deref(), consumer);
+            self.reminder.set(untaken.end, now_ns);
         }
     }
 
-    pub(super) fn unclaimed(&self) -> u64 {
-        self.queue.unclaimed()
+    pub(super) fn untaken(&self) -> u64 {
+        self.queue.untaken()
     }
 
     /// Returns the messages that were on offer when the shard last looked.
@@ -123,7 +123,7 @@ impl Pool {
     }
 
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
-        self.queue.is_unclaimed(ordinal)
+        self.queue.is_untaken(ordinal)
     }
 
     pub(crate) fn set_oldest_waiting(&mut self, stored_ms: u64) {
@@ -174,13 +174,13 @@ impl Pool {
         !std::mem::replace(&mut self.limit, limit).fits(limit) && !self.queue.amount().fits(limit)
     }
 
-    /// Accounts for the claims since the last call, and frees their offers.
+    /// Accounts for the takes since the last call, and frees their offers.
     pub(super) fn observe(&mut self, cx: &mut Ctx) {
         let (consumer, now_ns) = (&mut cx.consumers[self.port], cx.now.mono_ns);
         self.queue
-            .observe(record_claims(&mut self.ticks, consumer, now_ns));
+            .observe(record_takes(&mut self.ticks, consumer, now_ns));
         if self.queue.is_empty() {
-            // Entries that were withdrawn are never claimed, and must not look like a stall.
+            // Entries that were withdrawn are never taken, and must not look like a stall.
             consumer.on_received(consumer.account().delivered(), now_ns);
         }
     }
@@ -215,9 +215,9 @@ impl Pool {
         self.granter.received(permits);
     }
 
-    /// Returns whether its workers have claimed all that it was given, so that a lease would keep the order.
+    /// Returns whether its workers have taken all that it was given, so that a lease would keep the order.
     pub(crate) fn is_ready_for_lease(&self) -> bool {
-        !self.workers.is_stopped() && self.queue.unclaimed() == 0
+        !self.workers.is_stopped() && self.queue.untaken() == 0
     }
 
     /// Passes a new lease to the workers. Its terms must be set.
@@ -243,7 +243,7 @@ impl Pool {
             .number(ordinals.start);
         self.add_permits((ordinals.end - ordinals.start) as u32);
         let consumer = &mut cx.consumers[self.port];
-        record_claims(&mut self.ticks, consumer, cx.now.mono_ns)(ordinals, number);
+        record_takes(&mut self.ticks, consumer, cx.now.mono_ns)(ordinals, number);
         self.ticks.as_mut()?.start(cx.now.mono_ns)
     }
 
@@ -356,7 +356,7 @@ impl Pool {
         }
     }
 
-    /// Makes sure that a claim notifies the shard if dispatch waits for room. Returns `false` if there is
+    /// Makes sure that a take notifies the shard if dispatch waits for room. Returns `false` if there is
     /// room already, so that another pass is due.
     pub(super) fn watch(&mut self, consumer: &Consumer) -> bool {
         let (low, lacks_permits) = (self.limit.half(), consumer.account().available() <= 0);
@@ -376,12 +376,12 @@ impl Pool {
     pub(super) fn withdraw(&mut self, ordinals: &Range<u64>, cx: &mut Ctx) -> (Vec<Offer>, bool) {
         self.observe(cx);
         let before = self.queue.amount();
-        let claimed = record_claims(
+        let taken = record_takes(
             &mut self.ticks,
             &mut cx.consumers[self.port],
             cx.now.mono_ns,
         );
-        let mut removed = self.queue.withdraw(ordinals, claimed);
+        let mut removed = self.queue.withdraw(ordinals, taken);
         self.assembly.withdraw(ordinals, &mut removed);
         self.keyless.trim(self.queue.first_number());
         let has_changed = !removed.is_empty() || self.queue.amount() != before;
@@ -399,8 +399,8 @@ impl Pool {
 
     /// Runs the checks of the workers that are due. Returns whether all workers hang.
     pub(super) fn check_workers(&mut self, consumer: &Consumer, now_ns: u64) -> bool {
-        let unclaimed = || unclaimed(&self.queue, self.lease.as_deref(), consumer);
-        self.reminder.tick(&*self.workers, unclaimed, now_ns);
+        let untaken = || untaken(&self.queue, self.lease.as_deref(), consumer);
+        self.reminder.tick(&*self.workers, untaken, now_ns);
         self.hang.tick(|| self.workers.interrupted(), now_ns)
             && !self.workers.is_stopped()
             && self.hung_workers() > 0
@@ -412,7 +412,7 @@ impl Pool {
     /// only while it keeps other entries waiting.
     fn hung_workers(&self) -> u32 {
         let workers = self.workers.interrupted();
-        match self.runs_jobs() || self.queue.unclaimed() > 0 {
+        match self.runs_jobs() || self.queue.untaken() > 0 {
             true => workers.timed_out + workers.cancelled,
             false => workers.timed_out,
         }
@@ -423,7 +423,7 @@ impl Pool {
         self.observe(cx);
         if let Some(ticks) = &mut self.ticks {
             ticks.tick(cx.now.mono_ns, !self.queue.is_empty(), start);
-            // An idle pool needs no ticks, if the next claim under its lease starts them again.
+            // An idle pool needs no ticks, if the next take under its lease starts them again.
             let delivered = cx.consumers[self.port].account().delivered();
             if ticks.next_ns().is_none()
                 && self.lease.as_ref().is_some_and(|it| !it.watch(delivered))
@@ -435,7 +435,7 @@ impl Pool {
 
     /// Replaces the reasons that speak of permits with what the workers are doing.
     pub(super) fn explain(&self, consumer: &Consumer, reasons: &mut Vec<Reason>, now: Now) {
-        let (name, offered) = (|| consumer.name().to_owned(), self.queue.unclaimed());
+        let (name, offered) = (|| consumer.name().to_owned(), self.queue.untaken());
         let why = match self.workers.is_stopped() {
             true => Some(Why::WorkersStopped { consumer: name() }),
             false => (offered > 0).then(|| Why::WorkersBusy {
@@ -464,17 +464,17 @@ impl Pool {
     }
 }
 
-/// Returns the numbers of the messages for which workers have been woken, and that none has claimed.
-fn unclaimed(queue: &Queue, lease: Option<&PoolLease>, consumer: &Consumer) -> Range<u64> {
+/// Returns the numbers of the messages for which workers have been woken, and that none has taken.
+fn untaken(queue: &Queue, lease: Option<&PoolLease>, consumer: &Consumer) -> Range<u64> {
     let Some(lease) = lease else {
         let delivered = consumer.account().delivered();
-        return delivered.saturating_sub(queue.unclaimed())..delivered;
+        return delivered.saturating_sub(queue.untaken())..delivered;
     };
     let received = lease.received();
     received..received + lease.awaiting_workers()
 }
 
-fn record_claims(
+fn record_takes(
     ticks: &mut Option<Ticks>,
     consumer: &mut Consumer,
     now_ns: u64,

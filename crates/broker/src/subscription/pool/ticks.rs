@@ -1,8 +1,8 @@
 //! Decides when the ack timeouts of a pool's entries start.
 //!
-//! A worker does not report its claim, so the shard looks for claims at regular *ticks*. It starts a
-//! timeout only at the tick after the one that has found the claim, for two reasons. A turn reads the clock
-//! when it begins, so a claim that it finds can be later than its time, and the timeout would be early.
+//! A worker does not report its take, so the shard looks for takes at regular *ticks*. It starts a
+//! timeout only at the tick after the one that has found the take, for two reasons. A turn reads the clock
+//! when it begins, so a take that it finds can be later than its time, and the timeout would be early.
 //! And most jobs have finished by the next tick, and never need a timer.
 
 use std::ops::Range;
@@ -12,16 +12,16 @@ const TICKS_PER_TIMEOUT: u64 = 16;
 const TICK_NS_MIN: u64 = 500_000;
 const TICK_NS_MAX: u64 = 50_000_000;
 
-/// Claimed entries, with the delivery number of the first. The numbers of the others follow.
-type Claimed = (Range<u64>, u64);
+/// Taken entries, with the delivery number of the first. The numbers of the others follow.
+type TakenRun = (Range<u64>, u64);
 
 #[derive(Debug)]
 pub(super) struct Ticks {
     timeout_ns: u64,
     next_ns: Option<u64>,
-    /// The claims that were found since the last tick, and those that were found up to it.
-    recent: Vec<Claimed>,
-    earlier: Vec<Claimed>,
+    /// The takes that were found since the last tick, and those that were found up to it.
+    recent: Vec<TakenRun>,
+    earlier: Vec<TakenRun>,
 }
 
 impl Ticks {
@@ -57,13 +57,13 @@ impl Ticks {
             .then(|| *self.next_ns.insert(now_ns + tick_ns))
     }
 
-    /// Runs the tick if it is due, and passes the claims whose timeouts start to `start`, with the time at
-    /// which they end. Ticks go on while the pool `has_offers` or claims are left.
+    /// Runs the tick if it is due, and passes the takes whose timeouts start to `start`, with the time at
+    /// which they end. Ticks go on while the pool `has_offers` or takes are left.
     pub(super) fn tick(
         &mut self,
         now_ns: u64,
         has_offers: bool,
-        mut start: impl FnMut(Claimed, u64),
+        mut start: impl FnMut(TakenRun, u64),
     ) {
         if self.next_ns.take_if(|it| *it <= now_ns).is_some() {
             self.earlier
@@ -95,9 +95,7 @@ mod tests {
         ticks.add(6..7, 7);
         for now_ns in [9_999_999, 10_000_000, 19_999_999, 20_000_000] {
             assert!(started.is_empty());
-            ticks.tick(now_ns, false, |claimed, due_ns| {
-                started.push((claimed, due_ns))
-            });
+            ticks.tick(now_ns, false, |taken, due_ns| started.push((taken, due_ns)));
         }
         assert_eq!(
             started,

@@ -596,7 +596,7 @@ impl Topic {
         cx: &mut Ctx,
     ) -> bool {
         // Once all leases are taken, every pass and renewal would examine the other subscriptions
-        // in vain. An interrupted one is still tried, since that ends its claim to a new lease.
+        // in vain. An interrupted one is still tried, since that ends its right to a new lease.
         let may_grant = self.tail.leased().len() < LEASES_MAX || subs[id].leases().is_interrupted();
         let open = self.tail.opened_mut().filter(|_| may_grant);
         let Some(open) = open.filter(|_| subs[id].grant_leases(tokens, cx)) else {
@@ -743,7 +743,7 @@ impl Topic {
                 || is_polled()
                 || match must_watch {
                     true => cx.log.watch_tail(slot),
-                    false => cx.log.spooling().watch_unclaimed(slot),
+                    false => cx.log.spooling().watch_not_undertaken(slot),
                 })
     }
 

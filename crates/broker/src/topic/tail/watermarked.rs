@@ -11,7 +11,7 @@
 //! |---|---|
 //! | It is writing the topic's entries | The completion of that write |
 //! | A producer is in a [burst](super::burst) | Its flush, or a timer |
-//! | Senders write to spools, or lessees take entries | The next *fold*. It still watches for appends that no sender claims. |
+//! | Senders write to spools, or lessees take entries | The next *fold*. It still watches for appends that no sender undertakes. |
 //!
 //! If the disk is behind, the tail stays open without spare blocks, and its producers wait for the next.
 

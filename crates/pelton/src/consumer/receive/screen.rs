@@ -344,7 +344,7 @@ impl Consumer {
         );
         // A converted entry comes here without `next_screened`.
         self.acker.end_job(|_| true, JobEnd::NextReceive);
-        timings.on_claim(held.ordinal, || started_ns);
+        timings.on_take(held.ordinal, || started_ns);
         if timer.resume(started_ns) {
             self.handle.notices().raise_attention();
         }

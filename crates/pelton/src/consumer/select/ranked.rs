@@ -93,8 +93,8 @@ impl RankedPools {
         }
         // A worker counts as waiting while it spins, or each offer would also wake one that sleeps.
         waiting.0.iter_mut().for_each(|it| it.begin_wait(None));
-        let claimed = (waiting.0.iter().map(|it| it.claimed)).fold(0, u32::wrapping_add);
-        waiting.0[0].waiter.note_received(claimed);
+        let taken = (waiting.0.iter().map(|it| it.taken)).fold(0, u32::wrapping_add);
+        waiting.0[0].waiter.note_received(taken);
         let attempt = |all: &mut [SharedConsumer], waker: Option<&Waker>| take(all, rank, waker);
         Waiter::wait_in(&mut *waiting.0, |all| &mut all[0].waiter, None, attempt)
             .expect("a wait without a timeout returns a value")

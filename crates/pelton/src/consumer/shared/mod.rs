@@ -1,16 +1,16 @@
 //! A consumer from which any number of workers take messages.
 
-mod claimer;
 pub(crate) mod parts;
 mod receive;
+mod taker;
 
 use std::fmt;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use self::claimer::Claimer;
 use self::parts::{Owner, Parts};
+use self::taker::Taker;
 use super::deliveries::messages::{MessageStream, iterate};
 use super::deliveries::tally::Tally;
 use super::position::Cursor;
@@ -97,7 +97,7 @@ pub struct SharedConsumer {
     /// Kept for the next batch, to save an allocation.
     tally: Option<Arc<Tally>>,
     /// One for each partition, from the first receive on.
-    claimers: Vec<Claimer>,
+    takers: Vec<Taker>,
     /// The partition of the last entry.
     last: usize,
     /// The other partitions that the last look has found empty, and not retired.
@@ -109,10 +109,10 @@ pub struct SharedConsumer {
     /// See [`SharedConsumer::set_ranked`].
     is_ranked: bool,
     seat: WorkerSeat,
-    /// The entries that this clone has claimed, wrapping.
-    pub(super) claimed: u32,
-    /// What `claimed` was when it last wanted to know whether the pool is drained.
-    claimed_at_question: u32,
+    /// The entries that this clone has taken, wrapping.
+    pub(super) taken: u32,
+    /// What `taken` was when it last wanted to know whether the pool is drained.
+    taken_at_question: u32,
     is_waiting: bool,
     /// Whether it has been used for a blocking receive.
     is_blocking: bool,
@@ -131,15 +131,15 @@ impl SharedConsumer {
         SharedConsumer {
             batch: None,
             tally: None,
-            claimers: Vec::new(),
+            takers: Vec::new(),
             last: 0,
             empty: Vec::new(),
             asker: None,
             has_woken_others: false,
             is_ranked: false,
             seat: parts.workers.join(),
-            claimed: 0,
-            claimed_at_question: 0,
+            taken: 0,
+            taken_at_question: 0,
             is_waiting: false,
             is_blocking: false,
             will_sleep: false,
@@ -348,7 +348,7 @@ impl SharedConsumer {
     /// Returns the number of the attempt at that entry, from 1.
     #[inline]
     pub(crate) fn last_attempt(&self) -> u32 {
-        self.claimers[self.last].used_attempts().saturating_add(1)
+        self.takers[self.last].used_attempts().saturating_add(1)
     }
 
     /// Returns whether a receive has woken another worker since the last call.

@@ -30,13 +30,13 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Notifies the shard of a claim that it watches. Returns whether the claim was won.
+    /// Notifies the shard of a take that it watches. Returns whether the take was won.
     #[inline(always)]
-    pub(super) fn report(&self, claim: Claim, id: ConsumerId) -> bool {
-        if claim == Claim::Watched {
+    pub(super) fn report(&self, outcome: Claim, id: ConsumerId) -> bool {
+        if outcome == Claim::Watched {
             self.shard().granted(id.slot);
         }
-        claim != Claim::Lost
+        outcome != Claim::Lost
     }
 
     pub(super) fn shard(&self) -> &ShardHandle {

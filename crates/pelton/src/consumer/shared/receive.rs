@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use super::SharedConsumer;
-use super::claimer::Claimer;
+use super::taker::Taker;
 use crate::SubscriptionKind;
 use crate::consumer::deliveries::held::Held;
 use crate::consumer::deliveries::messages::{Received, Sealed, to_item};
@@ -22,14 +22,14 @@ impl SharedConsumer {
     /// The fast path of a receive: the next single message of the offer that the last one came from.
     #[inline(always)]
     pub(super) fn take_plain(&mut self) -> Option<Held> {
-        match &mut self.claimers[..] {
+        match &mut self.takers[..] {
             [only]
                 if self.parts.count() == 1
                     && !self.parts.workers.is_stopped()
                     && self.batch.is_none() =>
             {
-                let held = only.claim_plain(&self.seat)?;
-                self.claimed = self.claimed.wrapping_add(1);
+                let held = only.take_plain(&self.seat)?;
+                self.taken = self.taken.wrapping_add(1);
                 Some(held)
             }
             _ => None,
@@ -38,15 +38,15 @@ impl SharedConsumer {
 
     /// Tries each partition that may have an entry once, starting after the one that delivered last.
     pub(in crate::consumer) fn take(&mut self) -> Option<Result<Delivery, RecvError>> {
-        if self.claimers.len() < self.parts.count() {
+        if self.takers.len() < self.parts.count() {
             self.seat.set_receiving();
-            let added = self.parts.iter().skip(self.claimers.len());
-            self.claimers
-                .extend(added.map(|it| Claimer::new(Arc::clone(it))));
+            let added = self.parts.iter().skip(self.takers.len());
+            self.takers
+                .extend(added.map(|it| Taker::new(Arc::clone(it))));
         }
         self.clear_job();
         let (last, mut ended, mut announced) = (self.last, 0, None);
-        if self.claimers.len() > 1 {
+        if self.takers.len() > 1 {
             if let found @ Some(_) = self.take_from_others(&mut ended) {
                 return found;
             }
@@ -57,13 +57,13 @@ impl SharedConsumer {
             return found;
         }
         if self.will_sleep {
-            self.claimers[last].leave();
+            self.takers[last].leave();
             if let Some(announced) = announced {
                 self.retire(announced);
             }
         }
-        let is_at_end = ended == self.claimers.len() && !self.is_ranked;
-        // A claim that was lost to another worker has left its entry there.
+        let is_at_end = ended == self.takers.len() && !self.is_ranked;
+        // A take that was lost to another worker has left its entry there.
         self.seat.clear_job();
         is_at_end.then(|| Err(self.end_of_topic()))
     }
@@ -90,29 +90,29 @@ impl SharedConsumer {
     #[inline]
     pub(in crate::consumer) fn clear_job(&self) {
         self.seat.clear_job();
-        if let Some(claimer) = self.claimers.get(self.last) {
-            claimer.end_job();
+        if let Some(taker) = self.takers.get(self.last) {
+            taker.end_job();
         }
     }
 
     /// Lets go of the block of that entry.
     pub(in crate::consumer) fn leave(&mut self) {
-        if let Some(claimer) = self.claimers.get_mut(self.last) {
-            claimer.leave();
+        if let Some(taker) = self.takers.get_mut(self.last) {
+            taker.leave();
         }
     }
 
     /// Tries the partitions besides the last one that have announced work.
     fn take_from_others(&mut self, ended: &mut usize) -> Option<Result<Delivery, RecvError>> {
         self.empty.clear();
-        for mut rest in [self.last + 1..self.claimers.len(), 0..self.last] {
+        for mut rest in [self.last + 1..self.takers.len(), 0..self.last] {
             while let Some(announced) = self.parts.workers.partitions().first_in(rest.clone()) {
                 let index = announced.source;
                 if let found @ Some(_) = self.take_from(index, ended) {
                     return found;
                 }
                 // A clone that stalls then keeps only one block in memory.
-                self.claimers[index].leave();
+                self.takers[index].leave();
                 if !self.retire(announced) {
                     self.empty.push(index);
                 }
@@ -129,43 +129,43 @@ impl SharedConsumer {
         index: usize,
         ended: &mut usize,
     ) -> Option<Result<Delivery, RecvError>> {
-        let claimer = &mut self.claimers[index];
+        let taker = &mut self.takers[index];
         // A new partition that has refused the pool is closed before the cause is known.
         let is_closed =
-            claimer.part.signal.closed().is_some() && claimer.part.port.attachment().is_some();
+            taker.part.signal.closed().is_some() && taker.part.port.attachment().is_some();
         if self.parts.workers.is_stopped() || is_closed {
             return Some(Err(self.parts.closed()));
         }
-        *ended += usize::from(claimer.part.signal.at_end());
-        let Some(claimed) = claimer.claim(&self.seat, &mut self.key_check) else {
-            // The shard offers what precedes a gap before it announces that, possibly since the claim.
-            let part = &claimer.part;
+        *ended += usize::from(taker.part.signal.at_end());
+        let Some(taken) = taker.take(&self.seat, &mut self.key_check) else {
+            // The shard offers what precedes a gap before it announces that, possibly since the take.
+            let part = &taker.part;
             if !part.signal.at_gap() || part.port.has_entry() {
                 return None;
             }
             return part.report_gap(&self.parts.subscription).map(Err);
         };
-        self.claimed = self.claimed.wrapping_add(1);
+        self.taken = self.taken.wrapping_add(1);
         if index != self.last {
-            self.claimers[std::mem::replace(&mut self.last, index)].leave();
+            self.takers[std::mem::replace(&mut self.last, index)].leave();
         }
         let (topic, name) = (
-            &self.claimers[index].part.topic.name,
+            &self.takers[index].part.topic.name,
             &self.parts.subscription,
         );
-        Some(claimed.map_err(|(at, cause)| RecvError::undecodable(topic, name, at, cause)))
+        Some(taken.map_err(|(at, cause)| RecvError::undecodable(topic, name, at, cause)))
     }
 
     /// Arms a partition that was found empty, and lets all workers skip it until it announces work. Returns
     /// `false` if they have to keep looking at it.
     fn retire(&mut self, announced: Announced) -> bool {
-        let (claimer, workers) = (&self.claimers[announced.source], &self.parts.workers);
-        self.has_woken_others |= claimer.part.port.arm();
+        let (taker, workers) = (&self.takers[announced.source], &self.parts.workers);
+        self.has_woken_others |= taker.part.port.arm();
         // The end of the topic is reported only by a look that finds every partition there.
-        let is_idle = !claimer.part.port.has_entry()
-            && !claimer.part.signal.at_end()
-            && !claimer.part.signal.at_gap()
-            && (!workers.has_questions() || claimer.is_known_drained());
+        let is_idle = !taker.part.port.has_entry()
+            && !taker.part.signal.at_end()
+            && !taker.part.signal.at_gap()
+            && (!workers.has_questions() || taker.is_known_drained());
         if is_idle {
             workers.partitions().retire(announced);
         }
@@ -204,7 +204,7 @@ impl SharedConsumer {
         let is_held = is_in_order
             && !self.seat.is_interrupted()
             && !self.parts.workers.is_stopped()
-            && self.claimers[self.last].part.signal.closed().is_none();
+            && self.takers[self.last].part.signal.closed().is_none();
         if let Some(message) = is_held.then(|| batch.next()).flatten() {
             return Some(message);
         }
@@ -221,7 +221,7 @@ impl SharedConsumer {
         if let Some(waker) = waker {
             self.asker.as_ref().inspect(|it| it.register(waker));
             // Of several partitions, the next look arms those that are not retired.
-            if self.claimers.len() <= 1 {
+            if self.takers.len() <= 1 {
                 self.has_woken_others |= self.parts.first().port.arm();
             }
         }
@@ -258,7 +258,7 @@ impl SharedConsumer {
         while let Some(Announced { source, .. }) =
             self.parts.workers.partitions().first_in(rest.clone())
         {
-            if (self.claimers.get(source)).is_none_or(|it| it.part.port.has_entry()) {
+            if (self.takers.get(source)).is_none_or(|it| it.part.port.has_entry()) {
                 return true;
             }
             rest.start = source + 1;
@@ -271,14 +271,14 @@ impl SharedConsumer {
         self.parts.workers.expect_questions();
     }
 
-    /// See [`Claimer::is_drained`]. All partitions are asked at once. `waker` is that of the last look.
+    /// See [`Taker::is_drained`]. All partitions are asked at once. `waker` is that of the last look.
     pub(in crate::consumer) fn is_drained(&mut self, waker: Option<&Waker>) -> bool {
-        if std::mem::replace(&mut self.claimed_at_question, self.claimed) != self.claimed {
-            self.claimers[self.last].renew_question();
+        if std::mem::replace(&mut self.taken_at_question, self.taken) != self.taken {
+            self.takers[self.last].renew_question();
         }
         let looked_at = self.empty.iter().chain([&self.last]);
         let is_drained = looked_at
-            .filter(|&&it| !self.claimers[it].is_drained())
+            .filter(|&&it| !self.takers[it].is_drained())
             .count()
             == 0;
         if is_drained {
@@ -314,7 +314,7 @@ impl SharedConsumer {
         }
         // A worker counts as waiting while it spins, or each offer would also wake one that sleeps.
         self.begin_wait(None);
-        self.waiter.note_received(self.claimed);
+        self.waiter.note_received(self.taken);
         let attempt = |this: &mut Self, waker: Option<&Waker>| take(this.register(waker));
         let found = Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt);
         self.end_wait();

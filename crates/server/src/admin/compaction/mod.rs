@@ -110,7 +110,7 @@ impl Compactor {
 
     /// Starts a job for each topic, or for none if one of them has a job.
     pub(super) async fn start(self: &Rc<Self>, topics: Vec<String>) -> Result<()> {
-        let jobs = topics.into_iter().map(|topic| self.claim(topic));
+        let jobs = topics.into_iter().map(|topic| self.try_begin(topic));
         for job in jobs.collect::<Result<Vec<_>>>()? {
             let progress = job.prepare().await?;
             task::spawn_local(job.run(progress));
@@ -133,7 +133,7 @@ impl Compactor {
             // However many topics there are, checking them takes 1% of the time.
             pause = CHECK_PAUSE.max(100 * Duration::from_nanos(clock.now_ns() - began_ns));
             pause = pause.min(FAILURE_PAUSE);
-            for job in due.into_iter().filter_map(|it| self.claim(it).ok()) {
+            for job in due.into_iter().filter_map(|it| self.try_begin(it).ok()) {
                 match job.prepare().await {
                     Ok(progress) => drop(tasks.spawn_local(job.run(progress))),
                     Err(_) => pause = FAILURE_PAUSE,
@@ -193,7 +193,7 @@ impl Compactor {
             .await
     }
 
-    fn claim(self: &Rc<Self>, topic: String) -> Result<Job> {
+    fn try_begin(self: &Rc<Self>, topic: String) -> Result<Job> {
         if !self.running.borrow_mut().insert(topic.clone()) {
             let reason = format!("topic {topic:?} is being compacted already");
             return Err(HttpError::conflict(reason));

@@ -125,7 +125,7 @@ impl Expiry {
     /// Deletes those of the subscriptions `names` that are still expired, and calls `on_deleted` for each.
     ///
     /// A client may have subscribed since [`Self::check`] returned the names. So they are fenced, and
-    /// then checked again. A client adds its claim before it looks for a fence, so either its claim is
+    /// then checked again. A client registers before it looks for a fence, so either its registration is
     /// seen here, or it sees the fence and is told to retry.
     pub(in crate::catalog) fn delete_subscriptions(
         &mut self,
@@ -136,10 +136,10 @@ impl Expiry {
     ) -> Result<(), Refusal> {
         let fence = |name: &String| self.registry.fence(&topic.name, Some(name));
         let _fences = Vec::from_iter(names.iter().map(fence));
-        let mut unclaimed = BTreeSet::from_iter(names);
-        unclaimed.retain(|name| self.registry.consumers().of(&topic.name, name).is_empty());
+        let mut unused = BTreeSet::from_iter(names);
+        unused.retain(|name| self.registry.consumers().of(&topic.name, name).is_empty());
         let mut expired = BTreeSet::from_iter(self.check(policies, topic)?.subscriptions);
-        expired.retain(|name| unclaimed.contains(name));
+        expired.retain(|name| unused.contains(name));
         let topics = std::slice::from_ref(topic);
         self.shards.unsubscribe(topics, |it| expired.contains(it))?;
         for name in &expired {

@@ -16,7 +16,7 @@ use crate::topic::TopicPath;
 
 /// This logical shard's part of the topics whose partitions are spread over a cluster.
 pub(in crate::catalog) struct SpreadTopics {
-    /// The claims that enforce the stored fences, by topic.
+    /// The guards that enforce the stored fences, by topic.
     fences: BTreeMap<String, Vec<Claim>>,
     is_recovered: bool,
     shards: Shards,
@@ -126,7 +126,7 @@ impl SpreadTopics {
         )
     }
 
-    /// Makes the registry enforce the fence in a topic's record. The new claims are made before the old
+    /// Makes the registry enforce the fence in a topic's record. The new guards are made before the old
     /// ones are dropped, so no client can attach in between.
     fn update_fence(&mut self, topic: &TopicPath) {
         let subscription = match self.placement.get(&topic.name).fence {
@@ -135,8 +135,8 @@ impl SpreadTopics {
             Some(Fence::Subscription(name)) => Some(name),
         };
         let fence = |it: &TopicPath| self.registry.fence(&it.name, subscription.as_deref());
-        let claims = self.placement.all_held(topic).iter().map(fence).collect();
-        self.fences.insert(topic.name.clone(), claims);
+        let guards = self.placement.all_held(topic).iter().map(fence).collect();
+        self.fences.insert(topic.name.clone(), guards);
     }
 
     /// Returns the consumers and the producers that attached before the fence was set.

@@ -64,7 +64,7 @@ pub(super) struct Opening {
 }
 
 impl Opening {
-    /// Validates the command and claims the subscription. Also returns its oldest other consumer.
+    /// Validates the command and registers on the subscription. Also returns its oldest other consumer.
     pub(super) fn new(
         command: &Subscribe<'_>,
         path: &TopicPath,
@@ -91,7 +91,7 @@ impl Opening {
         }
         let (key, registry) = (ConsumerKey(command.consumer_id), &cx.shared.registry);
         let (claim, other) =
-            registry.claim_consumer(&path.name, command.subscription, session.owner(key))?;
+            registry.register_consumer(&path.name, command.subscription, session.owner(key))?;
         claim.set_properties(properties::decode("consumer", command.metadata));
         let opening = Opening {
             request_id: command.request_id,

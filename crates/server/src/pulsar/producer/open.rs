@@ -28,7 +28,7 @@ pub(super) struct Opening {
 }
 
 impl Opening {
-    /// Claims the producer's name. Also returns an earlier owner of that name.
+    /// Registers the producer's name. Also returns an earlier owner of that name.
     pub(super) fn new(
         command: &commands::Producer<'_>,
         topic: &str,
@@ -43,7 +43,7 @@ impl Opening {
         let (claim, conflict) =
             cx.shared
                 .registry
-                .claim_producer(topic, &name, session.owner(key))?;
+                .register_producer(topic, &name, session.owner(key))?;
         claim.set_properties(properties::decode("producer", command.metadata));
         let opening = Opening {
             request_id: command.request_id,

@@ -30,11 +30,11 @@ const CANCELLED: u64 = 3;
 
 const _: () = assert!(PARTITIONS_MAX <= 1 << (64 - PARTITION_SHIFT));
 
-/// Aligned, because each worker writes its own with every claim.
+/// Aligned, because each worker writes its own with every take.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Worker {
-    /// The entry that the worker has claimed last, or is about to claim.
+    /// The entry that the worker has taken last, or is about to take.
     job: AtomicU64,
     start: JobStart,
     /// Whether its clone has ever asked for an entry. Some clones only keep the pool open.
@@ -174,7 +174,7 @@ impl WorkerSet {
     }
 
     /// Announces that workers wait through futures that the application may keep without polling them.
-    /// The wake-up of such a worker is lost, so from now on the shard checks that entries are claimed.
+    /// The wake-up of such a worker is lost, so from now on the shard checks that entries are taken.
     #[inline]
     pub fn expect_unpolled(&self) {
         if !self.may_be_unpolled.load(Ordering::Relaxed) {
@@ -236,12 +236,12 @@ impl WorkerSeat {
         self.0.begin_wait();
     }
 
-    /// Must precede the worker's first claim.
+    /// Must precede the worker's first take.
     pub fn set_receiving(&self) {
         self.0.is_receiving.store(true, Ordering::Relaxed);
     }
 
-    /// Records and returns the time at which the worker is about to claim an entry.
+    /// Records and returns the time at which the worker is about to take an entry.
     #[inline(always)]
     pub fn start_job<'a>(&self, clock: impl FnOnce() -> &'a Clock) -> u64 {
         self.0.start.begin(clock)
@@ -253,8 +253,8 @@ impl WorkerSeat {
         self.0.start.started_ns()
     }
 
-    /// Records the entry that the worker is about to claim. The claim publishes this, so a shard that knows
-    /// of the claim also finds the worker.
+    /// Records the entry that the worker is about to take. The take publishes this, so a shard that knows
+    /// of the take also finds the worker.
     #[inline(always)]
     pub fn set_job(&self, port: &PoolPort, ordinal: u64) {
         let word =
@@ -341,7 +341,7 @@ pub struct LeasedPool {
 /// The workers' side of a pool on one topic or partition.
 #[derive(Debug)]
 pub struct PoolPort {
-    /// The entries that can be claimed.
+    /// The entries that can be taken.
     pub offers: Offers,
     partition: u64,
     workers: Arc<WorkerSet>,
@@ -352,7 +352,7 @@ pub struct PoolPort {
     shard: Arc<ShardNotifier>,
 }
 
-/// Lets producers ask the shard to check that the workers which they have woken claim their entries.
+/// Lets producers ask the shard to check that the workers which they have woken take their entries.
 #[derive(Debug)]
 struct ShardNotifier {
     waker: Waker,
@@ -408,7 +408,7 @@ impl PoolPort {
         self.lease.load()
     }
 
-    /// Returns whether there may be an entry to claim.
+    /// Returns whether there may be an entry to take.
     #[must_use]
     pub fn has_entry(&self) -> bool {
         !self.offers.is_empty()
@@ -478,7 +478,7 @@ impl Wake for OnReady {
             && let Some(lease) = self.lease.upgrade()
         {
             let waiting = lease.on_ready(&self.workers.idle, Worker::wake);
-            // A call need not bring a new entry, and the shard then has no claim to check.
+            // A call need not bring a new entry, and the shard then has no take to check.
             if waiting > 1 && lease.awaiting_workers() > 0 {
                 self.shard.request_check(&self.workers);
             }

@@ -75,9 +75,9 @@ impl World {
     /// Lets the producer in `at` begin to wait for the receipt of an entry.
     pub(super) fn wait_for(&mut self, at: usize, entry: u64) {
         let tail = self.producers[at].appender.tail();
-        let is_claimed = tail.spooler().is_some_and(|it| it.is_claimed(entry));
+        let is_undertaken = tail.spooler().is_some_and(|it| it.is_undertaken(entry));
         let is_pending = tail.watermark().is_some_and(|it| it.end() <= entry);
-        if is_pending && (is_claimed || self.store == Store::Written) {
+        if is_pending && (is_undertaken || self.store == Store::Written) {
             self.leave_to_shard(at, entry + 1);
         }
         self.poll_receipts(at, true);

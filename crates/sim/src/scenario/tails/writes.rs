@@ -38,7 +38,7 @@ pub(super) struct Write {
 enum Stage {
     Appended,
     Allowed,
-    Claimed,
+    Undertaken,
     WithoutFrame,
     Prepared(Frame),
     Written(Frame),
@@ -48,11 +48,11 @@ enum Stage {
 impl Write {
     /// Returns whether it may have taken the shard's bit from a cell without passing it on.
     fn holds_notice(&self) -> bool {
-        let is_unclaimed = matches!(
+        let is_not_undertaken = matches!(
             self.stage,
             Stage::Appended | Stage::Allowed | Stage::Finished { .. }
         );
-        self.appender.is_some() && is_unclaimed
+        self.appender.is_some() && is_not_undertaken
     }
 
     /// Returns the time by which the shard must have stored one of its entries.
@@ -253,14 +253,14 @@ impl World {
             },
             Stage::Allowed => {
                 if let Some(appender) = &mut write.appender {
-                    self.producers[write.producer].has_appended |= appender.claim(spooler, own);
+                    self.producers[write.producer].has_appended |= appender.undertake(spooler, own);
                 } else {
                     tail.note_wait(own.end);
-                    spooler.claim(own);
+                    spooler.undertake(own);
                 }
-                Stage::Claimed
+                Stage::Undertaken
             }
-            Stage::Claimed => (spooler.prepare(own.end, tail, write.appender.as_ref()))
+            Stage::Undertaken => (spooler.prepare(own.end, tail, write.appender.as_ref()))
                 .map_or(Stage::WithoutFrame, Stage::Prepared),
             Stage::WithoutFrame => Stage::Finished {
                 needs_notice: spooler.give_up(own.end),

@@ -1,10 +1,10 @@
-//! A sender's side of the spools: claims entries of one topic, and writes them as a frame.
+//! A sender's side of the spools: undertakes to write entries of one topic, and writes them as a frame.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use pelton_rings::{CachePadded, Claims, Watermark};
+use pelton_rings::{CachePadded, Undertakings, Watermark};
 
 use super::{Spool, Spools};
 use crate::cache::buffer::EntryBuf;
@@ -18,7 +18,7 @@ const FRAME_ENTRIES_MAX: u64 = 256;
 
 /// Lets the senders of one ledger store their own entries. No call but [`Frame::write`] blocks.
 ///
-/// A sender asks whether it [may write](Spooler::may_write), [claims](Spooler::claim) its entries, and
+/// A sender asks whether it [may write](Spooler::may_write), [undertakes](Spooler::undertake) its entries, and
 /// [prepares](Spooler::prepare), writes and [finishes](Spooler::finish) a frame. [`Spooler::write`] takes the last
 /// three steps.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub struct Spooler {
 /// What each write changes.
 #[derive(Debug, Default)]
 struct Progress {
-    claims: Claims,
+    undertakings: Undertakings,
     /// The duration of the last write.
     took_ns: AtomicU64,
 }
@@ -102,19 +102,21 @@ impl Spooler {
     /// Undertakes to write the sender's `own` entries, so that the shard does not hurry for them. Returns `false` if the
     /// shard has to write an earlier one.
     #[inline]
-    pub fn claim(&self, own: Range<u64>) -> bool {
-        self.progress.claims.try_claim(&self.watermark, own)
+    pub fn undertake(&self, own: Range<u64>) -> bool {
+        self.progress
+            .undertakings
+            .try_undertake(&self.watermark, own)
     }
 
     /// Returns whether the shard may be leaving an entry to its sender.
     #[must_use]
-    pub fn is_claimed(&self, entry: u64) -> bool {
-        self.progress.claims.cover(&self.watermark, entry + 1)
+    pub fn is_undertaken(&self, entry: u64) -> bool {
+        self.progress.undertakings.cover(&self.watermark, entry + 1)
     }
 
-    /// Has the shard write the entries below `end`, whatever has been claimed. The caller must notify it.
+    /// Has the shard write the entries below `end`, whatever has been undertaken. The caller must notify it.
     pub fn withdraw(&self, end: u64) {
-        self.progress.claims.withdraw(end);
+        self.progress.undertakings.withdraw(end);
     }
 
     /// Stores the entries below `end`, or else leaves them to the shard. Returns whether the caller has to notify
@@ -206,13 +208,16 @@ impl Spooler {
         };
         self.spools.put_back(frame.spool);
         self.progress.took_ns.store(took_ns, Ordering::Relaxed);
-        let needs_notice = self.progress.claims.complete(&self.watermark, frame.end);
+        let needs_notice = self
+            .progress
+            .undertakings
+            .complete(&self.watermark, frame.end);
         tail.wake(u64::MAX);
         needs_notice || frame.has_requested_fold
     }
 
-    pub(crate) fn claims(&self) -> &Claims {
-        &self.progress.claims
+    pub(crate) fn undertakings(&self) -> &Undertakings {
+        &self.progress.undertakings
     }
 
     pub(crate) fn took_ns(&self) -> u64 {

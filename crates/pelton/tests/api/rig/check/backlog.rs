@@ -36,7 +36,7 @@ impl Checker for Backlog {
                     process.total(sub, |it| it.backlog_messages),
                     count(sub, false, history),
                 ),
-                // Nothing is on offer, so all that was offered has been claimed or taken back.
+                // Nothing is on offer, so all that was offered has been taken or recalled.
                 Moment::Rested { .. } if history.subs[sub].is_paused => (
                     process.total(sub, |it| it.unacked_messages),
                     count(sub, true, history),

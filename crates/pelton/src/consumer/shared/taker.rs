@@ -1,4 +1,4 @@
-//! Claims the entries of one partition for one clone of a pool.
+//! Takes the entries of one partition for one clone of a pool.
 
 use std::sync::Arc;
 
@@ -18,15 +18,15 @@ use crate::port::{
     OfferPart, Offered, Place, PoolReader, Settlement, WorkerSeat,
 };
 
-/// How many entries ahead a claim starts loading, to hide the transfer from the producer's core.
+/// How many entries ahead a take starts loading, to hide the transfer from the producer's core.
 const PREFETCH_ENTRIES: u32 = 4;
 
 #[derive(Debug)]
-pub(super) struct Claimer {
+pub(super) struct Taker {
     pub(super) part: Arc<Part>,
     /// Each clone has its own, so that workers share no reference count. It is created on first use.
     acker: Option<Lender<Acker, EntryBuf>>,
-    /// A copy of the offer of the last claim. It belongs to the id of `acker`.
+    /// A copy of the offer of the last take. It belongs to the id of `acker`.
     offer: Option<Offered<Offer>>,
     /// Whether all of its entries are single messages in the library's format that never expire, and need no
     /// copy.
@@ -35,21 +35,21 @@ pub(super) struct Claimer {
     used_attempts: u32,
     /// Takes the place of `offer` while the pool has a read lease.
     lease: Option<(Arc<LeasedPool>, PoolReader)>,
-    /// Whether the last claim has found the shared tail empty.
+    /// Whether the last take has found the shared tail empty.
     is_caught_up: bool,
     /// The messages that the pool had received when this clone last found no offer.
     received: u64,
     /// Missed messages that came with an entry that the application did not get.
     missed: u32,
-    /// The last watched entry whose claim by another worker it has reported to the shard.
+    /// The last watched entry whose take by another worker it has reported to the shard.
     reported: Option<Place>,
-    /// Picks among the entries that it claims under a lease.
+    /// Picks among the entries that it takes under a lease.
     picker: Picker,
 }
 
-impl Claimer {
-    pub(super) fn new(part: Arc<Part>) -> Claimer {
-        Claimer {
+impl Taker {
+    pub(super) fn new(part: Arc<Part>) -> Taker {
+        Taker {
             part,
             acker: None,
             offer: None,
@@ -64,19 +64,19 @@ impl Claimer {
         }
     }
 
-    /// Claims a single message from the offer of the last claim, if that needs no further checks.
+    /// Takes a single message from the offer of the last take, if that needs no further checks.
     #[inline(always)]
-    pub(super) fn claim_plain(&mut self, seat: &WorkerSeat) -> Option<Held> {
+    pub(super) fn take_plain(&mut self, seat: &WorkerSeat) -> Option<Held> {
         match self.is_plain {
             _ if self.part.signal.closed().is_some() => None,
-            true => self.claim_held(seat),
-            false => self.claim_leased(seat),
+            true => self.take_held(seat),
+            false => self.take_leased(seat),
         }
     }
 
-    /// Claims the next entry of the shared tail. Forgets the lease if it has ended.
+    /// Takes the next entry of the shared tail. Forgets the lease if it has ended.
     #[inline]
-    fn claim_leased(&mut self, seat: &WorkerSeat) -> Option<Held> {
+    fn take_leased(&mut self, seat: &WorkerSeat) -> Option<Held> {
         let ((lease, reader), acker, part) =
             (self.lease.as_mut()?, self.acker.as_mut()?, &*self.part);
         let found = loop {
@@ -87,12 +87,12 @@ impl Claimer {
             };
             let at_ns = seat.start_job(|| &part.topic.engine.clock);
             seat.set_job(&part.port, ordinal);
-            if !part.report(lease.entries.claim(ordinal), acker.id()) {
+            if !part.report(lease.entries.take(ordinal), acker.id()) {
                 continue;
             }
             block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
             if !self.picker.skips(1, at_ns) {
-                let claimed = Stretch {
+                let taken = Stretch {
                     first: ordinal,
                     entries: 1,
                     messages: 1,
@@ -101,7 +101,7 @@ impl Claimer {
                 sample(
                     &mut self.picker,
                     (block, slot),
-                    claimed,
+                    taken,
                     lease,
                     &self.part,
                     acker,
@@ -133,7 +133,7 @@ impl Claimer {
     }
 
     #[inline(always)]
-    fn claim_held(&mut self, seat: &WorkerSeat) -> Option<Held> {
+    fn take_held(&mut self, seat: &WorkerSeat) -> Option<Held> {
         let (port, offered, acker) = (&*self.part.port, self.offer.as_ref()?, self.acker.as_mut()?);
         let offer = &offered.value;
         let clock = || &self.part.topic.engine.clock;
@@ -143,13 +143,13 @@ impl Claimer {
             seat.set_job(port, offer.delivery(index).ordinal);
             if self
                 .part
-                .report(port.offers.claim(offered, index), acker.id())
+                .report(port.offers.take(offered, index), acker.id())
             {
                 break index;
             }
         };
         let (slot, id) = (offer.first_slot.wrapping_add(index), offer.delivery(index));
-        (acker.counter().timings()).on_claim(id.ordinal, || clock().now_ns());
+        (acker.counter().timings()).on_take(id.ordinal, || clock().now_ns());
         offer.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
         if let Some(timer) = acker.worker_timer() {
             let attempt = (id.ordinal, offer.used_attempts);
@@ -173,18 +173,18 @@ impl Claimer {
         })
     }
 
-    /// Claims the next entry. If there is none, tells the shard that a worker is free.
-    pub(super) fn claim(
+    /// Takes the next entry. If there is none, tells the shard that a worker is free.
+    pub(super) fn take(
         &mut self,
         seat: &WorkerSeat,
         keys: &mut KeyCheck,
     ) -> Option<Result<Delivery, (Position, DecodeError)>> {
         loop {
-            let leased = self.claim_leased(seat);
+            let leased = self.take_leased(seat);
             if self.lease.is_some() {
                 return Some(Ok(Delivery::new(leased?, None)));
             }
-            let Some(mut held) = self.claim_held(seat) else {
+            let Some(mut held) = self.take_held(seat) else {
                 self.next_offer()?;
                 continue;
             };
@@ -282,13 +282,13 @@ impl Claimer {
         }
     }
 
-    /// Returns the attempts that the entry of the last claim had used before.
+    /// Returns the attempts that the entry of the last take had used before.
     #[inline]
     pub(super) fn used_attempts(&self) -> u32 {
         self.used_attempts
     }
 
-    /// Ends the timing of the last claim's job, unless its settlement has done that.
+    /// Ends the timing of the last take's job, unless its settlement has done that.
     #[inline]
     pub(super) fn end_job(&self) {
         if let Some(acker) = self.acker.as_ref().filter(|it| it.worker_timer().is_some()) {
@@ -296,13 +296,13 @@ impl Claimer {
         }
     }
 
-    /// Lets go of the block of the last claim.
+    /// Lets go of the block of the last take.
     pub(super) fn leave(&mut self) {
         (self.offer, self.is_plain, self.lease) = (None, false, None);
         self.acker.iter_mut().for_each(Lender::release_item);
     }
 
-    /// Returns whether the partition is known to have nothing ready, after a claim has found no offer.
+    /// Returns whether the partition is known to have nothing ready, after a take has found no offer.
     pub(super) fn is_known_drained(&self) -> bool {
         let is_confirmed =
             |acker: &Lender<Acker, _>| acker.counter().notices().is_drained(self.received);
@@ -314,7 +314,7 @@ impl Claimer {
         (self.acker.iter()).for_each(|it| it.counter().notices().renew_question());
     }
 
-    /// Like [`Claimer::is_known_drained`]. If it is not known, asks the shard, whose answer wakes the askers.
+    /// Like [`Taker::is_known_drained`]. If it is not known, asks the shard, whose answer wakes the askers.
     pub(super) fn is_drained(&self) -> bool {
         let Some(acker) = &self.acker else {
             return true;
@@ -328,7 +328,7 @@ impl Claimer {
     }
 }
 
-impl Drop for Claimer {
+impl Drop for Taker {
     fn drop(&mut self) {
         if !self.part.topic.wait_policy().is_forked() {
             self.end_job();
@@ -336,7 +336,7 @@ impl Drop for Claimer {
     }
 }
 
-/// Ends the timing of a worker's last job, and begins that of the entry which it has just claimed.
+/// Ends the timing of a worker's last job, and begins that of the entry which it has just taken.
 #[cold]
 #[inline(never)]
 fn time_job(
@@ -364,7 +364,7 @@ fn time_job(
 fn sample(
     picker: &mut Picker,
     place: (&EntryBuf, u32),
-    claimed: Stretch,
+    taken: Stretch,
     lease: &LeasedPool,
     part: &Arc<Part>,
     acker: &Acker,
@@ -375,7 +375,7 @@ fn sample(
     sample_taken(
         picker,
         place,
-        claimed,
+        taken,
         interval_ns,
         &part.topic.engine.clock,
         |it| (acker.counter().timings()).start(it, || part.shard().granted(acker.id().slot)),

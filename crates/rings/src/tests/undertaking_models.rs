@@ -11,7 +11,7 @@ use super::loom_mutants::check_each;
 use super::models::check;
 use crate::cell::{Cell, RECORD};
 use crate::sync::{AtomicBool, AtomicU64, Ordering};
-use crate::{Claims, Passage, Rounds, Watermark};
+use crate::{Passage, Rounds, Undertakings, Watermark};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -24,8 +24,8 @@ enum Fault {
     BeginsAfterReading,
     KeepsBit,
     IgnoresFilledCell,
-    ClaimsEarlierEntries,
-    WatchesWithoutClaims,
+    UndertakesEarlierEntries,
+    WatchesWithoutUndertakings,
 }
 
 const SLEEPS: &str = "a waiter sleeps although its entry is passed";
@@ -48,15 +48,15 @@ const CASES: [(Fault, fn(Fault), Option<&str>); 16] = [
     (Fault::None, passing, None),
     (Fault::KeepsBit, passing, Some(UNWRITTEN)),
     (Fault::IgnoresFilledCell, passing, Some(UNWRITTEN)),
-    (Fault::ClaimsEarlierEntries, passing, Some(UNWRITTEN)),
+    (Fault::UndertakesEarlierEntries, passing, Some(UNWRITTEN)),
     (Fault::None, watching, None),
-    (Fault::WatchesWithoutClaims, watching, Some(UNWRITTEN)),
+    (Fault::WatchesWithoutUndertakings, watching, Some(UNWRITTEN)),
 ];
 
 #[test]
 fn every_mutant_fails_and_the_protocols_without_fault_pass() {
     check_each(
-        "tests::claim_models::every_mutant_fails_and_the_protocols_without_fault_pass",
+        "tests::undertaking_models::every_mutant_fails_and_the_protocols_without_fault_pass",
         &CASES,
         |(_, _, error)| error,
         |(fault, model, _)| check(2, move || model(fault)),
@@ -68,7 +68,7 @@ const OWNER: u64 = 2;
 
 struct Tail {
     watermark: Watermark,
-    claims: Claims,
+    undertakings: Undertakings,
     cells: [Cell; 3],
 }
 
@@ -78,7 +78,7 @@ impl Tail {
         watermark.set_open(true);
         StdArc::new(Tail {
             watermark,
-            claims: Claims::default(),
+            undertakings: Undertakings::default(),
             cells: Default::default(),
         })
     }
@@ -89,21 +89,24 @@ impl Tail {
         (0..).zip(&self.cells).find_map(fill).unwrap()
     }
 
-    /// Appends and claims an entry, as a sender that then gets stuck in its write. Returns whether it notifies the owner.
-    fn append_and_claim(&self, fault: Fault) -> bool {
+    /// Appends and undertakes an entry, as a sender that then gets stuck in its write. Returns whether it notifies
+    /// the owner.
+    fn append_and_undertake(&self, fault: Fault) -> bool {
         let (entry, has_duty) = self.append();
-        let first = if fault == Fault::ClaimsEarlierEntries {
+        let first = if fault == Fault::UndertakesEarlierEntries {
             0
         } else {
             entry
         };
-        let is_claimed = self.claims.try_claim(&self.watermark, first..entry + 1);
+        let is_undertaken = self
+            .undertakings
+            .try_undertake(&self.watermark, first..entry + 1);
         let pass_on = || {
             fault == Fault::KeepsBit
                 || self.cells[entry as usize + 1].sleep(OWNER)
                 || fault == Fault::IgnoresFilledCell
         };
-        has_duty && !(is_claimed && pass_on())
+        has_duty && !(is_undertaken && pass_on())
     }
 }
 
@@ -133,7 +136,7 @@ fn advances(fault: Fault) {
     });
     let sender = spawn(&tail, move |it| match fault {
         Fault::AdvancesWithoutWaking => it.watermark.advance_if_open(2),
-        _ => _ = it.claims.complete(&it.watermark, 2),
+        _ => _ = it.undertakings.complete(&it.watermark, 2),
     });
     let end = 2 + u64::from(fault == Fault::WaitsForLaterEntry);
     seat.register_for(&Waker::from(StdArc::clone(&task)), end);
@@ -149,7 +152,7 @@ fn advances(fault: Fault) {
 fn closing(fault: Fault) {
     let tail = Tail::open();
     let sender = spawn(&tail, |it| {
-        let _ = it.claims.complete(&it.watermark, 2);
+        let _ = it.undertakings.complete(&it.watermark, 2);
         it.watermark.passage(1)
     });
     let early = (fault == Fault::ReadsBeforeClosing).then(|| tail.watermark.end());
@@ -163,9 +166,9 @@ fn closing(fault: Fault) {
 /// The owner asks for a notice before it sleeps, while a sender completes a write.
 fn notices(fault: Fault) {
     let tail = Tail::open();
-    let sender = spawn(&tail, |it| it.claims.complete(&it.watermark, 1));
+    let sender = spawn(&tail, |it| it.undertakings.complete(&it.watermark, 1));
     let early = (fault == Fault::ReadsBeforeAsking).then(|| tail.watermark.end());
-    tail.claims.set_needs_notice(true);
+    tail.undertakings.set_needs_notice(true);
     let end = early.unwrap_or_else(|| tail.watermark.end());
     let is_notified = sender.join().unwrap();
     assert!(is_notified || end == 1, "{UNSEEN}");
@@ -197,21 +200,22 @@ fn rounds(fault: Fault) {
     assert!(rounds.is_done(round) || rounds.begin() == Some(round));
 }
 
-/// The owner sleeps with its bit in the first cell. One sender claims its entry, and another leaves its own to the owner.
+/// The owner sleeps with its bit in the first cell. One sender undertakes its entry, and another leaves its own to
+/// the owner.
 fn passing(fault: Fault) {
     let tail = Tail::open();
     assert!(tail.cells[0].sleep(OWNER));
-    let claimer = spawn(&tail, move |it| it.append_and_claim(fault));
+    let spooling = spawn(&tail, move |it| it.append_and_undertake(fault));
     let (_, has_notified) = tail.append();
-    let is_notified = claimer.join().unwrap() || has_notified;
-    let is_left = tail.claims.leave_to_owner(&tail.watermark, 2);
+    let is_notified = spooling.join().unwrap() || has_notified;
+    let is_left = tail.undertakings.leave_to_owner(&tail.watermark, 2);
     assert!(is_notified && is_left, "{UNWRITTEN}");
 }
 
-/// Like [`passing`], while the owner only begins to watch for the entries that are not claimed.
+/// Like [`passing`], while the owner only begins to watch for the entries that are not undertaken.
 fn watching(fault: Fault) {
     let tail = Tail::open();
-    let claimer = spawn(&tail, |it| it.append_and_claim(Fault::None));
+    let spooling = spawn(&tail, |it| it.append_and_undertake(Fault::None));
     let other = spawn(&tail, |it| it.append().1);
     let end = tail
         .cells
@@ -219,7 +223,8 @@ fn watching(fault: Fault) {
         .take_while(|it| it.load() >= RECORD)
         .count();
     let sleeps = tail.cells[end].sleep(OWNER)
-        && (fault == Fault::WatchesWithoutClaims || tail.claims.cover(&tail.watermark, end as u64));
-    let is_notified = claimer.join().unwrap() | other.join().unwrap();
+        && (fault == Fault::WatchesWithoutUndertakings
+            || tail.undertakings.cover(&tail.watermark, end as u64));
+    let is_notified = spooling.join().unwrap() | other.join().unwrap();
     assert!(is_notified || !sleeps, "{UNWRITTEN}");
 }

@@ -11,15 +11,15 @@ use rpds::RedBlackTreeMapSync;
 use super::ids::Owner;
 use crate::properties::Properties;
 
-/// A topic, a name and the serial of the claim.
+/// A topic, a name and the serial of the registration.
 type Key = (String, String, u64);
 
 /// A persistent map: a change copies only the path to its key.
 type Map = RedBlackTreeMapSync<Key, Arc<Registration>>;
 
-/// Claimed names. A registration is listed for exactly as long as its [`Claim`] lives.
+/// Registered names. A registration is listed for exactly as long as its [`Claim`] lives.
 #[derive(Debug)]
-pub(crate) struct Claims {
+pub(crate) struct Registrations {
     map: Arc<ArcSwap<Map>>,
     serials: AtomicU64,
 }
@@ -51,18 +51,18 @@ pub(crate) struct Claim {
     registration: Arc<Registration>,
 }
 
-impl Default for Claims {
-    fn default() -> Claims {
-        Claims {
+impl Default for Registrations {
+    fn default() -> Registrations {
+        Registrations {
             map: Arc::new(ArcSwap::from_pointee(Map::new_sync())),
             serials: AtomicU64::new(0),
         }
     }
 }
 
-impl Claims {
-    /// Adds a claim, even if the name has others. Also returns the oldest of those.
-    pub(super) fn claim(
+impl Registrations {
+    /// Adds a registration, even if the name has others. Also returns the oldest of those.
+    pub(super) fn register(
         &self,
         topic: &str,
         name: &str,
@@ -115,7 +115,7 @@ impl Registration {
         &self.key.1
     }
 
-    /// Returns `None` if the server itself holds the claim.
+    /// Returns `None` if the server itself holds the name.
     pub(crate) fn owner(&self) -> Option<Owner> {
         self.owner
     }

@@ -8,24 +8,24 @@ use crate::cpu::list::{check_cpu_list, format_cpu_list};
 use crate::cpu::process::{cpus_allowed, pin};
 use crate::cpu::spawn::spawn_named;
 
-/// The CPUs of all live claims.
-static CLAIMED: Mutex<Vec<usize>> = Mutex::new(Vec::new());
+/// The CPUs of all live reservations.
+static RESERVED: Mutex<Vec<usize>> = Mutex::new(Vec::new());
 
-/// CPUs that no other claim in this process holds. Dropping it releases them.
+/// CPUs that no other reservation in this process holds. Dropping it releases them.
 #[derive(Debug, Default)]
-pub struct CpuClaim(Vec<usize>);
+pub struct CpuReservation(Vec<usize>);
 
-impl CpuClaim {
-    /// Claims the first free CPU of `list` for each shard. Without a list, uses the allowed CPUs.
+impl CpuReservation {
+    /// Reserves the first free CPU of `list` for each shard. Without a list, uses the allowed CPUs.
     ///
     /// # Errors
-    /// A description of why the list is unusable or has too few free CPUs. Nothing is claimed.
-    pub fn take(shards: usize, list: Option<&[usize]>) -> Result<CpuClaim, String> {
+    /// A description of why the list is unusable or has too few free CPUs. Nothing is reserved.
+    pub fn take(shards: usize, list: Option<&[usize]>) -> Result<CpuReservation, String> {
         if let Some(list) = list {
             usable_cpus(list)?;
         }
-        let mut claimed = claimed();
-        let (mut free, taken) = partition(list, &claimed);
+        let mut reserved = reserved();
+        let (mut free, taken) = partition(list, &reserved);
         if free.len() < shards {
             let plural = |count| if count == 1 { "" } else { "s" };
             let cpus = free.len() + taken.len();
@@ -44,8 +44,8 @@ impl CpuClaim {
             return Err(text);
         }
         free.truncate(shards);
-        claimed.extend(&free);
-        Ok(CpuClaim(free))
+        reserved.extend(&free);
+        Ok(CpuReservation(free))
     }
 
     /// Returns the CPU of each shard.
@@ -55,37 +55,37 @@ impl CpuClaim {
     }
 }
 
-impl Drop for CpuClaim {
+impl Drop for CpuReservation {
     fn drop(&mut self) {
-        claimed().retain(|cpu| !self.0.contains(cpu));
+        reserved().retain(|cpu| !self.0.contains(cpu));
     }
 }
 
-/// Returns how many unclaimed CPUs of `list`, or of the allowed ones, the CPU quota can keep busy.
+/// Returns how many unreserved CPUs of `list`, or of the allowed ones, the CPU quota can keep busy.
 #[must_use]
 pub fn cpus_free(list: Option<&[usize]>) -> usize {
     let milli_cpus = quota().map(|quota| quota.milli_cpus);
-    count_free(list, &claimed(), milli_cpus)
+    count_free(list, &reserved(), milli_cpus)
 }
 
-fn count_free(list: Option<&[usize]>, claimed: &[usize], milli_cpus: Option<u32>) -> usize {
-    let free = partition(list, claimed).0.len();
+fn count_free(list: Option<&[usize]>, reserved: &[usize], milli_cpus: Option<u32>) -> usize {
+    let free = partition(list, reserved).0.len();
     // Rounded down, because exceeding a quota stalls every thread of the process.
     let paid_for = milli_cpus.map_or(usize::MAX, |milli| milli as usize / 1000);
-    free.min(paid_for.saturating_sub(claimed.len()))
+    free.min(paid_for.saturating_sub(reserved.len()))
 }
 
-fn claimed() -> MutexGuard<'static, Vec<usize>> {
-    CLAIMED.lock().unwrap_or_else(PoisonError::into_inner)
+fn reserved() -> MutexGuard<'static, Vec<usize>> {
+    RESERVED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Splits the candidates into free and claimed CPUs.
-fn partition(list: Option<&[usize]>, claimed: &[usize]) -> (Vec<usize>, Vec<usize>) {
+/// Splits the candidates into free and reserved CPUs.
+fn partition(list: Option<&[usize]>, reserved: &[usize]) -> (Vec<usize>, Vec<usize>) {
     let all = list.map_or_else(|| cpus_allowed().iter().collect(), <[usize]>::to_vec);
-    all.into_iter().partition(|cpu| !claimed.contains(cpu))
+    all.into_iter().partition(|cpu| !reserved.contains(cpu))
 }
 
-/// Returns the CPUs of `list` as a set, without claiming them.
+/// Returns the CPUs of `list` as a set, without reserving them.
 ///
 /// # Errors
 /// A description of why the list is empty, or has a CPU that is repeated or unavailable.
@@ -123,9 +123,9 @@ mod tests {
     use super::count_free;
 
     #[test]
-    fn free_cpus_are_limited_by_claims_and_the_quota() {
+    fn free_cpus_are_limited_by_reservations_and_the_quota() {
         let list = Some(&[0, 2, 3, 4][..]);
-        for (claimed, milli_cpus, expected) in [
+        for (reserved, milli_cpus, expected) in [
             (&[][..], None, 4),
             (&[1, 2], None, 3),
             (&[], Some(8_000), 4),
@@ -133,8 +133,8 @@ mod tests {
             (&[1], Some(3_000), 2),
             (&[0], Some(500), 0),
         ] {
-            let free = count_free(list, claimed, milli_cpus);
-            assert_eq!(free, expected, "{claimed:?} {milli_cpus:?}");
+            let free = count_free(list, reserved, milli_cpus);
+            assert_eq!(free, expected, "{reserved:?} {milli_cpus:?}");
         }
     }
 }

@@ -1,37 +1,38 @@
 //! Decides who stores the entries above a [`Watermark`]: its owner, or the threads that have appended them.
 //!
-//! A thread that will store its own entries *claims* them, and the owner then does not hurry. The claims are one
-//! count, which a thread can raise only if all earlier entries are claimed or passed. So no entry ever depends on a
-//! thread other than its appender and the owner.
+//! A thread may *undertake* to store its own entries, and the owner then does not hurry. The undertakings are one
+//! count, which a thread can raise only if all earlier entries are undertaken or passed. So no entry ever depends on
+//! a thread other than its appender and the owner.
 
 use std::ops::Range;
 
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
 use crate::watermark::Watermark;
 
-/// The claims on the entries of one [`Watermark`], which each call takes.
+/// The undertakings for the entries of one [`Watermark`], which each call is given.
 #[derive(Debug, Default)]
-pub struct Claims {
-    /// Each entry below this is passed or claimed.
-    claimed: AtomicU64,
-    /// The entries below this are left to the owner, whatever has been claimed.
+pub struct Undertakings {
+    /// Each entry below this is passed or undertaken.
+    undertaken: AtomicU64,
+    /// The entries below this are left to the owner, whatever has been undertaken.
     withdrawn: AtomicU64,
     needs_notice: AtomicBool,
 }
 
-impl Claims {
-    /// Returns whether each entry below `end` is passed, or has been claimed.
+impl Undertakings {
+    /// Returns whether each entry below `end` is passed, or has been undertaken.
     #[inline]
     pub fn cover(&self, watermark: &Watermark, end: u64) -> bool {
-        self.claimed.load(Ordering::Acquire) >= end || watermark.end() >= end
+        self.undertaken.load(Ordering::Acquire) >= end || watermark.end() >= end
     }
 
-    /// Claims entries that the caller has appended. Returns `false` if an earlier one is left to the owner.
+    /// Undertakes to store entries that the caller has appended. Returns `false` if an earlier one is left to the
+    /// owner.
     #[inline]
-    pub fn try_claim(&self, watermark: &Watermark, entries: Range<u64>) -> bool {
+    pub fn try_undertake(&self, watermark: &Watermark, entries: Range<u64>) -> bool {
         let is_next = self.cover(watermark, entries.start);
         if is_next {
-            self.claimed.fetch_max(entries.end, Ordering::AcqRel);
+            self.undertaken.fetch_max(entries.end, Ordering::AcqRel);
         }
         is_next
     }
@@ -43,9 +44,9 @@ impl Claims {
 
     /// Returns whether the owner has to store the entries below `end`.
     pub fn leave_to_owner(&self, watermark: &Watermark, end: u64) -> bool {
-        let is_claimed = self.claimed.load(Ordering::Acquire) >= end;
+        let is_undertaken = self.undertaken.load(Ordering::Acquire) >= end;
         let (withdrawn, passed) = (self.withdrawn.load(Ordering::Acquire), watermark.end());
-        passed < end && (!is_claimed || passed < withdrawn)
+        passed < end && (!is_undertaken || passed < withdrawn)
     }
 
     /// Sets whether a thread that advances the watermark has to notify the owner. After `true`, the owner must
@@ -75,24 +76,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_never_covers_an_entry_that_its_appender_has_not_claimed() {
-        let (watermark, claims) = (Watermark::new(1, 5), Claims::default());
-        assert!(!claims.try_claim(&watermark, 6..7));
-        assert!(claims.try_claim(&watermark, 5..6) && claims.try_claim(&watermark, 6..8));
-        let left = [5, 8, 9].map(|end| claims.leave_to_owner(&watermark, end));
+    fn an_undertaking_never_covers_an_entry_that_its_appender_has_not_undertaken() {
+        let (watermark, undertakings) = (Watermark::new(1, 5), Undertakings::default());
+        assert!(!undertakings.try_undertake(&watermark, 6..7));
+        assert!(
+            undertakings.try_undertake(&watermark, 5..6)
+                && undertakings.try_undertake(&watermark, 6..8)
+        );
+        let left = [5, 8, 9].map(|end| undertakings.leave_to_owner(&watermark, end));
         assert_eq!(left, [false, false, true]);
-        assert!(!claims.try_claim(&watermark, 9..10));
+        assert!(!undertakings.try_undertake(&watermark, 9..10));
         watermark.advance(9);
-        assert!(claims.try_claim(&watermark, 9..10));
+        assert!(undertakings.try_undertake(&watermark, 9..10));
     }
 
     #[test]
     fn a_withdrawal_lasts_until_its_entries_are_passed() {
-        let (watermark, claims) = (Watermark::new(1, 0), Claims::default());
-        assert!(claims.try_claim(&watermark, 0..3));
-        claims.withdraw(2);
-        assert!(claims.leave_to_owner(&watermark, 3));
+        let (watermark, undertakings) = (Watermark::new(1, 0), Undertakings::default());
+        assert!(undertakings.try_undertake(&watermark, 0..3));
+        undertakings.withdraw(2);
+        assert!(undertakings.leave_to_owner(&watermark, 3));
         watermark.advance(2);
-        assert!(!claims.leave_to_owner(&watermark, 3));
+        assert!(!undertakings.leave_to_owner(&watermark, 3));
     }
 }

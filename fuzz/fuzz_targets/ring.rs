@@ -20,7 +20,7 @@ use pelton_rings::{
 type Value = Box<u64>;
 
 /// The control lane's maximum credit, and the credit it regains per data item.
-const CREDIT: (u32, u32) = (32, 8);
+const LANE_CREDIT: (u32, u32) = (32, 8);
 
 #[derive(Clone, Copy, Debug)]
 enum Op {
@@ -336,7 +336,7 @@ impl Priority {
         Priority {
             control: Model::new(capacity),
             data: Model::new(2 * capacity),
-            credit: CREDIT.0,
+            credit: LANE_CREDIT.0,
             asleep: false,
             ring,
             receiver,
@@ -402,7 +402,7 @@ impl Priority {
             }
             Some(Item::Data(value)) => {
                 assert!(!control || self.credit == 0, "control goes first");
-                self.credit = CREDIT.0.min(self.credit + CREDIT.1);
+                self.credit = LANE_CREDIT.0.min(self.credit + LANE_CREDIT.1);
                 self.data.popped(Some(*value));
             }
             None => assert!(!control && !data, "something waits"),

@@ -258,11 +258,11 @@ impl Requester {
         None
     }
 
-    /// Credits an allotment to the bucket. The caller must then wake the scope's first waiter.
+    /// Deposits an allotment in the bucket. The caller must then wake the scope's first waiter.
     pub fn on_allotment(&mut self, bucket: &mut TokenBucket, allotment: Allotment) {
         self.asked = false;
         self.last_allotment = allotment.tokens;
-        bucket.credit(allotment.tokens.saturating_add(allotment.debt_paid));
+        bucket.deposit(allotment.tokens.saturating_add(allotment.debt_paid));
     }
 
     /// Returns when an idle allotment is due to be returned, or `u64::MAX` if none is held.

@@ -200,7 +200,7 @@ impl TokenBucket {
     }
 
     /// Adds allotted tokens. Ignores the capacity, which the coordinator has already enforced.
-    pub(crate) fn credit(&mut self, tokens: u64) {
+    pub(crate) fn deposit(&mut self, tokens: u64) {
         self.level = self.level.saturating_add(self.level_of(tokens));
     }
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::credit::{Credit, Lane};
 use crate::doorbell::{Doorbell, Wake};
+use crate::lane_credit::{Lane, LaneCredit};
 use crate::mpsc::{Head, Mpsc};
 use crate::sync::{Arc, Full};
 
@@ -41,7 +41,7 @@ pub(crate) fn starting_at<C, D>(
     let ring = PriorityRing {
         inbox: Arc::clone(&inbox),
     };
-    let credit = Credit::new();
+    let credit = LaneCredit::new();
     (
         ring,
         PriorityReceiver {
@@ -191,7 +191,7 @@ pub struct PriorityReceiver<C, D> {
     inbox: Arc<Inbox<C, D>>,
     control_head: Head,
     data_head: Head,
-    credit: Credit,
+    credit: LaneCredit,
 }
 
 impl<C, D> PriorityReceiver<C, D> {
@@ -207,7 +207,7 @@ impl<C, D> PriorityReceiver<C, D> {
         self.inbox.data.pop(&mut self.data_head)
     }
 
-    /// Pops the next item according to the [`Credit`]. A shard with other sources of work keeps its
+    /// Pops the next item according to the [`LaneCredit`]. A shard with other sources of work keeps its
     /// own credit and pops each lane directly.
     #[inline]
     pub fn pop(&mut self) -> Option<Item<C, D>> {
@@ -254,7 +254,7 @@ impl<C, D> PriorityReceiver<C, D> {
     }
 
     /// Returns the credit of [`pop`](PriorityReceiver::pop).
-    pub fn credit(&self) -> &Credit {
+    pub fn credit(&self) -> &LaneCredit {
         &self.credit
     }
 

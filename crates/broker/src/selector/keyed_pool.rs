@@ -24,7 +24,7 @@ impl KeyedPool {
             limits,
             queues: KeyQueues::new(owners, limits.concurrency, rate),
             scan: Scan::default(),
-            read_ahead: ReadAhead(CREDIT_MAX),
+            read_ahead: ReadAhead(BALANCE_MAX),
             sweep: Sweep::default(),
             first_pool: 0,
         }
@@ -103,19 +103,19 @@ impl Scan {
     }
 }
 
-/// The entries that each job adds to the credit for reading ahead.
-const CREDIT_PER_JOB: u64 = 3;
-const CREDIT_MAX: u64 = 32_768;
-/// One read may use the credit divided by this.
-const READS_PER_CREDIT: u64 = 16;
-/// The credit from which a [`Sweep`] reads ahead.
-const STREAMING_CREDIT: u64 = 1_024;
+/// The entries that each job adds to the balance for reading ahead.
+const EARNED_PER_JOB: u64 = 3;
+const BALANCE_MAX: u64 = 32_768;
+/// One read may use the balance divided by this.
+const READS_PER_BALANCE: u64 = 16;
+/// The balance from which a [`Sweep`] reads ahead.
+const STREAMING_BALANCE: u64 = 1_024;
 
 /// Decides how many neighbours of a job are read from disk with it.
 ///
 /// If the keys' jobs are interleaved, the neighbours run soon, and long reads are best. If many keys
 /// have each sent a burst, the neighbours leave the cache before their turn. So neighbours are paid
-/// for with a credit that only started jobs earn: reads stay long for as long as they are useful,
+/// for from a balance that only started jobs earn: reads stay long for as long as they are useful,
 /// and otherwise shrink to a few entries.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead(u64);
@@ -123,12 +123,12 @@ pub(crate) struct ReadAhead(u64);
 impl ReadAhead {
     #[inline]
     pub(crate) fn on_job(&mut self) {
-        self.0 = (self.0 + CREDIT_PER_JOB).min(CREDIT_MAX);
+        self.0 = (self.0 + EARNED_PER_JOB).min(BALANCE_MAX);
     }
 
     /// Returns the most entries for the next read.
     pub(crate) fn entries(&self) -> u64 {
-        1 + self.0 / READS_PER_CREDIT
+        1 + self.0 / READS_PER_BALANCE
     }
 
     pub(crate) fn on_read(&mut self, entries: u64) {
@@ -140,7 +140,7 @@ impl ReadAhead {
 #[derive(Debug, Default)]
 pub(crate) struct Sweep {
     /// Earned only by the jobs before `end`, and so not while those reads are in vain.
-    pub(crate) credit: ReadAhead,
+    pub(crate) balance: ReadAhead,
     /// The end of the entries that it has read.
     pub(crate) end: u64,
 }
@@ -149,12 +149,12 @@ impl Sweep {
     #[inline]
     pub(crate) fn on_job(&mut self, ordinal: u64) {
         if ordinal < self.end {
-            self.credit.on_job();
+            self.balance.on_job();
         }
     }
 
     /// Returns the entries to keep in memory or in flight, if nearly all that it reads are used.
     pub(crate) fn window_entries(&self) -> Option<u64> {
-        (self.credit.0 >= STREAMING_CREDIT).then_some(self.credit.0 / 2)
+        (self.balance.0 >= STREAMING_BALANCE).then_some(self.balance.0 / 2)
     }
 }

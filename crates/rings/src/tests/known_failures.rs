@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crate::mpsc::Mpsc;
 use crate::{
-    Credit, Full, Item, Lane, PriorityReceiver, PriorityRing, ReadyWords, Wake, priority, slots,
-    spsc,
+    Full, Item, Lane, LaneCredit, PriorityReceiver, PriorityRing, ReadyWords, Wake, priority,
+    slots, spsc,
 };
 
 const STARTS: [usize; 3] = [0, usize::MAX - 2, usize::MAX - 10];
@@ -295,12 +295,12 @@ fn prio_low_starved() {
     assert_eq!(data_in_first, [0, 1, 397, 11_108]);
 
     // A single control request is dispatched next.
-    let mut credit = Credit::new();
+    let mut credit = LaneCredit::new();
     assert!((0..1_000).all(|_| credit.choose(false, true) == Some(Lane::Data)));
     assert_eq!(credit.choose(true, true), Some(Lane::Control));
 
     // The control lane is empty once in every 32 dispatches.
-    let mut credit = Credit::new();
+    let mut credit = LaneCredit::new();
     let data = (0..100_000).filter(|i| credit.choose(i % 32 != 31, true) == Some(Lane::Data));
     assert!(data.count() >= (100_000 - 32) / 9);
 }

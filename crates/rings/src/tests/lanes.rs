@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use proptest::prelude::*;
 
-use crate::{Credit, Full, Item, Lane, PriorityReceiver, PriorityRing, Wake, priority_ring};
+use crate::{Full, Item, Lane, LaneCredit, PriorityReceiver, PriorityRing, Wake, priority_ring};
 
 const COUNT: u64 = if cfg!(debug_assertions) {
     1_000_000
@@ -282,7 +282,7 @@ proptest! {
         let (ring, mut receiver) =
             crate::priority::starting_at(capacities.0, capacities.1, usize::MAX - back);
         let (mut control, mut data) = (VecDeque::new(), VecDeque::new());
-        let mut credit = Credit::new();
+        let mut credit = LaneCredit::new();
         for (serial, op) in (0u32..).step_by(100).zip(ops) {
             match op {
                 Op::Control => {

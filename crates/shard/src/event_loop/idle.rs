@@ -47,40 +47,40 @@ const EARNED_CEILINGS_MAX: u64 = 50;
 /// A client that stalls briefly would make a busy shard park. Waking the shard can take so long that
 /// the client parks too, and the two then keep waking each other while a backlog builds up.
 #[derive(Debug)]
-struct SpinCredit {
+struct SpinBalance {
     ceiling_ns: u64,
-    credit_ns: u64,
+    earned_ns: u64,
     /// The end of the previous gap.
     busy_since_ns: u64,
 }
 
-impl SpinCredit {
-    fn new(policy: Idle) -> SpinCredit {
+impl SpinBalance {
+    fn new(policy: Idle) -> SpinBalance {
         let ceiling_ns = match policy {
             Idle::Adaptive { ceiling_ns } => ceiling_ns,
             Idle::Park | Idle::Busy => 0,
         };
-        SpinCredit {
+        SpinBalance {
             ceiling_ns,
-            credit_ns: 0,
+            earned_ns: 0,
             busy_since_ns: u64::MAX,
         }
     }
 
-    /// Credits the work before a gap, and debits the part of the gap that exceeds a regular spin.
+    /// Adds the work before a gap, and subtracts the part of the gap that exceeds a regular spin.
     #[inline]
     fn on_gap(&mut self, since_ns: u64, until_ns: u64) {
         let worked_ns = since_ns.saturating_sub(self.busy_since_ns);
         let gap_ns = until_ns.saturating_sub(since_ns);
-        let credit_ns = self.credit_ns.saturating_add(worked_ns);
-        self.credit_ns = credit_ns
+        let earned_ns = self.earned_ns.saturating_add(worked_ns);
+        self.earned_ns = earned_ns
             .min(self.ceiling_ns.saturating_mul(EARNED_CEILINGS_MAX))
             .saturating_sub(gap_ns.saturating_sub(self.ceiling_ns));
         self.busy_since_ns = until_ns;
     }
 
     fn spin_ns(&self) -> u64 {
-        self.credit_ns.saturating_sub(SUSTAINED_NS)
+        self.earned_ns.saturating_sub(SUSTAINED_NS)
     }
 }
 
@@ -97,7 +97,7 @@ pub(crate) struct Parker {
     misses: u32,
     no_spin_until_ns: u64,
     gaps: u32,
-    credit: SpinCredit,
+    balance: SpinBalance,
     /// Ready sockets, for the frontend.
     ready: Vec<Ready>,
     /// The gap that the next turn will end.
@@ -128,7 +128,7 @@ impl Parker {
             misses: 0,
             no_spin_until_ns: 0,
             gaps: 0,
-            credit: SpinCredit::new(policy),
+            balance: SpinBalance::new(policy),
             ready: Vec::new(),
             gap: None,
         }
@@ -186,7 +186,7 @@ impl Parker {
         };
         let gap_ns = now_ns.saturating_sub(gap.since_ns);
         self.gaps = self.gaps.wrapping_add(1);
-        self.credit.on_gap(gap.since_ns, now_ns);
+        self.balance.on_gap(gap.since_ns, now_ns);
         let average_ns = match gap.commit {
             true => &mut self.commit_gap_average_ns,
             false => &mut self.gap_average_ns,
@@ -219,7 +219,7 @@ impl Parker {
         // A spin for a commit yields, which gives away the time slice on a busy host.
         let earned_ns = match in_flight.commit {
             true => 0,
-            false => self.credit.spin_ns(),
+            false => self.balance.spin_ns(),
         };
         if now_ns < self.no_spin_until_ns {
             return earned_ns;
@@ -257,8 +257,8 @@ impl Parker {
 
     /// Drops the earned spin, because other threads may need the CPU. Those that use a shared tail,
     /// for example, seldom wait for the shard.
-    pub(crate) fn forfeit_credit(&mut self) {
-        self.credit = SpinCredit::new(self.policy);
+    pub(crate) fn forfeit_spin(&mut self) {
+        self.balance = SpinBalance::new(self.policy);
     }
 
     /// Records a spin that found work.

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_broker::{Fence, Handled, ProducerId, Publish, Request};
-use pelton_rings::{Credit, Lane};
+use pelton_rings::{Lane, LaneCredit};
 
 use crate::endpoint::polled::PolledProducers;
 use crate::endpoint::producer_port::{Popped, ProducerPort};
@@ -41,7 +41,7 @@ pub(crate) struct Inbox {
     polled: PolledProducers,
     /// Producer slots that signalled this shard although their topic has moved away.
     strays: Vec<u32>,
-    credit: Credit,
+    credit: LaneCredit,
     /// Data sources that may have items. The front one is being served.
     sources: VecDeque<Source>,
     /// Items that the front source may still supply before the next one is served.
@@ -114,7 +114,7 @@ impl Inbox {
             producers: Producers::new(producer_slots),
             polled: PolledProducers::default(),
             strays: Vec::new(),
-            credit: Credit::new(),
+            credit: LaneCredit::new(),
             // A stream through a shared tail may first need these long after it has started.
             sources: VecDeque::with_capacity(4),
             quantum_left: QUANTUM,

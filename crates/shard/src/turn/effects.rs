@@ -65,7 +65,7 @@ impl Shard {
             // The sender and the consumers of a small `Written` batch sleep between messages. A long
             // spin would often keep one of them off this CPU until the next scheduler tick.
             if work.written_bytes == PAGE_BYTES as u64 {
-                self.parker.forfeit_credit();
+                self.parker.forfeit_spin();
             }
         }
         if self.broker.log().exceeds_lent_limit() || self.consumers.any_spilled() {

@@ -173,7 +173,7 @@ impl Shard {
             appends += 1;
             let _ = self.broker.handle(Event::Appended { slot }, now);
         });
-        self.parker.forfeit_credit();
+        self.parker.forfeit_spin();
         appends
     }
 

@@ -729,7 +729,7 @@ impl Cache {
         events: &mut Events,
     ) -> Result<(), Refused> {
         self.pool.poll_lent();
-        self.credit_recycled(events);
+        self.refund_recycled(events);
         self.accepted_max = self.accepted_max.min(self.backlog_need());
         if self.backlog_admits(held, bytes) {
             return Ok(());
@@ -743,13 +743,13 @@ impl Cache {
     }
 
     /// Stops counting buffers that move to another log.
-    pub(crate) fn credit_backlog(&mut self, bytes: u64) {
+    pub(crate) fn refund_backlog(&mut self, bytes: u64) {
         self.backlog_bytes -= bytes;
     }
 
-    /// Credits recycled buffers, and emits `Room` once a quarter of the backlog limit is free.
+    /// Refunds recycled buffers, and emits `Room` once a quarter of the backlog limit is free.
     #[inline]
-    pub(crate) fn credit_recycled(&mut self, events: &mut Events) {
+    pub(crate) fn refund_recycled(&mut self, events: &mut Events) {
         self.backlog_bytes -= self.pool.take_recycled_backlog();
         if self.starved && self.backlog_bytes < self.backlog_limit().resume_below() {
             self.starved = false;
@@ -802,8 +802,8 @@ mod tests {
             Err(Refused::NoMemory)
         );
         for (freed, reported) in [(200, 0), (1, 1), (100, 1)] {
-            cache.credit_backlog(freed);
-            cache.credit_recycled(&mut events);
+            cache.refund_backlog(freed);
+            cache.refund_recycled(&mut events);
             assert_eq!(events.len(), reported);
         }
     }

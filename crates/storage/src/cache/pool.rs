@@ -105,7 +105,7 @@ pub(crate) struct BufPool {
     large_read_bytes_max: u64,
     /// The size of the last read that `large_read_bytes_max` refused, or 0.
     refused_read_bytes: usize,
-    /// Bytes recycled from memory topics that have not been credited yet.
+    /// Bytes recycled from memory topics that have not been refunded yet.
     recycled_backlog: u64,
     /// Whether new blocks are touched before producers get them.
     touches_blocks: bool,

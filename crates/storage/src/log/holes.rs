@@ -51,7 +51,7 @@ impl Log {
     pub fn condense(&mut self, slot: TopicSlot, plan: &Condensation) {
         let (topic, cache) = self.topics.with_cache(slot);
         topic.condense(plan, cache);
-        cache.credit_recycled(&mut self.events);
+        cache.refund_recycled(&mut self.events);
     }
 
     /// Returns the highest ordinal of a batch that was [thinned](crate::Thinned).

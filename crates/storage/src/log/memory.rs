@@ -43,7 +43,7 @@ impl Log {
     pub fn reclaim_deliveries(&mut self) {
         let cache = self.topics.cache_mut();
         cache.pool_mut().recycle_oldest(usize::MAX);
-        cache.credit_recycled(&mut self.events);
+        cache.refund_recycled(&mut self.events);
     }
 
     /// Evicts a durable topic's entries below `before` from the tail cache.

@@ -332,7 +332,7 @@ mod tests {
         logs[0].drop_topic(slot);
         for log in &mut logs {
             log.topics.cache_mut().pool_mut().poll_lent();
-            log.topics.cache_mut().credit_recycled(&mut log.events);
+            log.topics.cache_mut().refund_recycled(&mut log.events);
             assert_eq!(log.stats().memory_bytes, 0);
         }
     }

@@ -327,7 +327,7 @@ impl Log {
     #[inline]
     pub fn flush_turn(&mut self, now_ns: u64) {
         let cache = self.topics.cache_mut();
-        cache.credit_recycled(&mut self.events);
+        cache.refund_recycled(&mut self.events);
         cache.pool_mut().poll_lent();
         if let Some(store) = &mut self.store {
             store.flush(now_ns, &mut self.topics, &mut self.events);

@@ -68,7 +68,7 @@ impl Log {
         (self.topics.get(slot).and_then(|it| it.watermarked())).inspect(|it| it.set_open(false));
         let reconciled = self.reconcile(slot, true);
         self.stored_tails().allow_for_tails(false);
-        self.topics.cache_mut().credit_recycled(&mut self.events);
+        self.topics.cache_mut().refund_recycled(&mut self.events);
         reconciled
     }
 
@@ -79,7 +79,7 @@ impl Log {
         let room_bytes = room_bytes.min(self.stored_tails().tail_room(slot));
         let (state, cache) = self.topics.with_cache(slot);
         cache.pool_mut().poll_lent();
-        cache.credit_recycled(&mut self.events);
+        cache.refund_recycled(&mut self.events);
         let has_spare = (state.buffers_mut()).refill_tail(room_bytes, now_ns, cache);
         if state.buffers_mut().take_awaited() {
             self.topics.announce_later(slot);

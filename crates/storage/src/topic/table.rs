@@ -198,7 +198,7 @@ impl Topics {
             state.buffers.discard_open(durable, self.cache.pool_mut());
         }
         self.cache.remove_reserve(slot);
-        self.cache.credit_recycled(events);
+        self.cache.refund_recycled(events);
     }
 
     /// Removes a memory topic and returns its state, to be imported by another log.
@@ -207,8 +207,8 @@ impl Topics {
         state.buffers.freeze(slot, false, false, &mut self.cache);
         state.buffers.shrink(self.cache.pool_mut());
         state.close_ledger();
-        self.cache.credit_backlog(state.backlog_charge());
-        self.cache.credit_recycled(events);
+        self.cache.refund_backlog(state.backlog_charge());
+        self.cache.refund_recycled(events);
         state
     }
 
@@ -536,7 +536,7 @@ impl Topics {
             // Its entries are trimmed at once and live on in deliveries, so it never seems to hold
             // any. It must not fill the reserve of the topics that really hold nothing.
             cache.pool_mut().poll_lent();
-            cache.credit_recycled(events);
+            cache.refund_recycled(events);
             held += cache.lent_bytes_if_in_reserve();
         }
         if held > 0 && cache.backlog_admits(held, class_charge(class)) {
@@ -730,7 +730,7 @@ impl Topics {
             if before == state.end && self.emptied != Some(slot) {
                 self.set_emptied(Some(slot));
             }
-            self.cache.credit_recycled(events);
+            self.cache.refund_recycled(events);
         } else if let Some(segments) = segments {
             state.trim_stored(before, &mut self.cache, segments);
         }

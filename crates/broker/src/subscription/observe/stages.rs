@@ -377,11 +377,11 @@ impl Samples {
     }
 
     /// Every update visits the samples of entries that stay unacked, which would slow down a fast stream
-    /// beside them. So they are merged once the visits outrun the `credit`, which is one for each
+    /// beside them. So they are merged once the visits outrun those `allowed`, which are one for each
     /// microsecond and each acked message.
-    fn limit_work(&mut self, visited: usize, credit: u64, picker: &mut Picker) {
+    fn limit_work(&mut self, visited: usize, allowed: u64, picker: &mut Picker) {
         let excess = visited.saturating_sub(SHORT_LIST) as u64;
-        self.debt = (u64::from(self.debt) + excess).saturating_sub(credit) as u32;
+        self.debt = (u64::from(self.debt) + excess).saturating_sub(allowed) as u32;
         if self.debt > DEBT_MAX {
             self.debt = DEBT_MAX;
             self.merge_before(visited, picker);

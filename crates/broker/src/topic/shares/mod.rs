@@ -62,7 +62,7 @@ impl Origin {
 pub(super) struct Shares {
     /// What was left of the lossy share at the last census, less what feeds have overdrawn since. It spares
     /// most of their entries a census, which visits every feed.
-    lossy_credit: u64,
+    lossy_room: u64,
     newest_dropped: Warner,
     view_full: Warner,
 }
@@ -173,8 +173,8 @@ impl Topics {
             pelton_storage::buffer_bytes(entry.payload_bytes()),
             self[id].is_feed(subs),
         );
-        if is_feed && let Some(left) = self.shares.lossy_credit.checked_sub(bytes) {
-            self.shares.lossy_credit = left;
+        if is_feed && let Some(left) = self.shares.lossy_room.checked_sub(bytes) {
+            self.shares.lossy_room = left;
             return Verdict::Passes;
         }
         let needs_census =
@@ -194,7 +194,7 @@ impl Topics {
         let census = self.cut_lossy_backlogs(id, bytes, subs, cx);
         self.sweep_views(&census, subs, cx);
         let used = census.lossy_bytes() + if is_feed { bytes } else { 0 };
-        self.shares.lossy_credit = census.lossy_share().saturating_sub(used);
+        self.shares.lossy_room = census.lossy_share().saturating_sub(used);
         let topic = &self[id];
         let is_lossless = topic.subs_in(subs).any(|it| it.is_lossless()) || !topic.has_share(subs);
         let held = topic.lossless_bytes(subs, &cx.log);

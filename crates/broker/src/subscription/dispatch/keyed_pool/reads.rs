@@ -11,7 +11,7 @@ use crate::subscription::cursor::window::State;
 /// The most bytes on disk that one read covers. With its alignment, that fits a read buffer.
 const SPAN_BYTES_MAX: u64 = 240 << 10;
 
-/// Why a job is read, which decides the credit that pays for its neighbours.
+/// Why a job is read, which decides the balance that pays for its neighbours.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
     /// Its turn has come, and this many keys wait for the disk.
@@ -52,21 +52,21 @@ impl KeyedPass<'_> {
         let Some(keyed) = self.sub.selector.keyed_pool_mut() else {
             return;
         };
-        let credit = match purpose {
+        let balance = match purpose {
             // The sweep will get to its neighbours.
             Purpose::Turn { awaited } if keyed.sweep.serves_most(awaited) => None,
             Purpose::Turn { .. } => Some(&mut keyed.read_ahead),
-            Purpose::Sweep => Some(&mut keyed.sweep.credit),
+            Purpose::Sweep => Some(&mut keyed.sweep.balance),
         };
-        let limits = (credit.as_ref().map_or(1, |it| it.entries()), span_max);
+        let limits = (balance.as_ref().map_or(1, |it| it.entries()), span_max);
         let (first, last) =
             plan(slot, ordinal, limits, &self.sub.cursor, &mut self.cx.log).into_inner();
         let entries = last - first + 1;
         let fetch = |log: &mut Log| log.fetch(slot, first, entries as u32, 0);
         if !self.sub.reads.start_in_turn(id, self.cx, fetch) {
             self.is_out_of_buffers = true;
-        } else if let Some(credit) = credit {
-            credit.on_read(entries);
+        } else if let Some(balance) = balance {
+            balance.on_read(entries);
         }
     }
 }

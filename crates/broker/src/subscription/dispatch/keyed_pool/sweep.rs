@@ -34,7 +34,7 @@ impl Sweep {
         let (held, permits) = (consumer.unacked(), consumer.account().available());
         let reading_max = match permits > held.cast_signed() && awaited >= SWEPT_KEYS_MIN {
             true if self.serves_most(awaited) => READING_BESIDE_SWEEP,
-            // A sweep that gets none of the topic's reads earns no credit.
+            // A sweep that gets none of the topic's reads earns nothing.
             true => MISSES_MAX,
             false => READING_MAX,
         };
@@ -46,15 +46,15 @@ impl Sweep {
         awaited >= SWEPT_KEYS_MIN && self.window_entries().is_some()
     }
 
-    /// Moves on to `ordinal`, and reads ahead of it as far as the credit and `bytes_max` allow.
+    /// Moves on to `ordinal`, and reads ahead of it as far as the balance and `bytes_max` allow.
     fn read_ahead(&mut self, slot: TopicSlot, ordinal: u64, bytes_max: u64, log: &mut Log) {
         let (window, before) = (self.window_entries(), log.reads(slot).1);
-        self.end = ordinal + self.credit.entries();
+        self.end = ordinal + self.balance.entries();
         if let Some((entries, bytes)) = window.zip(log.stored_span(slot, ordinal, ordinal)) {
             let end = log.read_ahead(slot, ordinal, (entries * bytes).min(bytes_max));
             self.end = self.end.max(end);
         }
-        self.credit.on_read(log.reads(slot).1 - before + 1);
+        self.balance.on_read(log.reads(slot).1 - before + 1);
     }
 }
 

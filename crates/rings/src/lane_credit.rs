@@ -16,17 +16,17 @@ pub enum Lane {
 /// waits for more than 32 control items, and a control item with `k` ahead of it waits for at most
 /// `k / 8 + 1` data items.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Credit(u32);
+pub struct LaneCredit(u32);
 
-impl Credit {
+impl LaneCredit {
     /// The maximum and initial credit.
     pub const MAX: u32 = 32;
     /// Credit earned per data item.
     pub const PER_DATA: u32 = 8;
 
     /// Creates a scheduler with full credit.
-    pub const fn new() -> Credit {
-        Credit(Credit::MAX)
+    pub const fn new() -> LaneCredit {
+        LaneCredit(LaneCredit::MAX)
     }
 
     /// Returns the lane to pop from next, or `None` if both are empty.
@@ -40,7 +40,7 @@ impl Credit {
             return Some(Lane::Control);
         }
         if data_waits {
-            self.0 = Credit::MAX.min(self.0 + Credit::PER_DATA);
+            self.0 = LaneCredit::MAX.min(self.0 + LaneCredit::PER_DATA);
             return Some(Lane::Data);
         }
         None
@@ -49,8 +49,9 @@ impl Credit {
     /// Records `items` data items that were dispatched while no control waited.
     #[inline]
     pub fn earn(&mut self, items: u32) {
-        if self.0 < Credit::MAX {
-            self.0 = Credit::MAX.min(self.0 + items.min(Credit::MAX) * Credit::PER_DATA);
+        if self.0 < LaneCredit::MAX {
+            self.0 =
+                LaneCredit::MAX.min(self.0 + items.min(LaneCredit::MAX) * LaneCredit::PER_DATA);
         }
     }
 
@@ -60,9 +61,9 @@ impl Credit {
     }
 }
 
-impl Default for Credit {
-    fn default() -> Credit {
-        Credit::new()
+impl Default for LaneCredit {
+    fn default() -> LaneCredit {
+        LaneCredit::new()
     }
 }
 
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     /// Counts the data items among the next `dispatches`, with both lanes non-empty.
-    fn data_among(credit: &mut Credit, dispatches: u32) -> u32 {
+    fn data_among(credit: &mut LaneCredit, dispatches: u32) -> u32 {
         (0..dispatches)
             .map(|_| u32::from(credit.choose(true, true) == Some(Lane::Data)))
             .sum()
@@ -79,16 +80,16 @@ mod tests {
 
     #[test]
     fn chooses_the_only_non_empty_lane() {
-        let mut credit = Credit::new();
+        let mut credit = LaneCredit::new();
         assert_eq!(credit.choose(false, false), None);
         assert_eq!(credit.choose(true, false), Some(Lane::Control));
         assert_eq!(credit.choose(false, true), Some(Lane::Data));
-        assert_eq!(credit, Credit::default());
+        assert_eq!(credit, LaneCredit::default());
     }
 
     #[test]
     fn full_lanes_yield_32_control_then_one_data_per_eight() {
-        let mut credit = Credit::new();
+        let mut credit = LaneCredit::new();
         assert_eq!(data_among(&mut credit, 32), 0);
         assert_eq!(credit.level(), 0);
         for _ in 0..100 {
@@ -97,12 +98,12 @@ mod tests {
         }
         for (dispatches, data) in [(36, 1), (72, 5), (360, 37), (3_600, 397), (36_000, 3_997)] {
             assert_eq!(
-                data_among(&mut Credit::new(), dispatches),
+                data_among(&mut LaneCredit::new(), dispatches),
                 data,
                 "of {dispatches}"
             );
         }
-        let mut credit = Credit::new();
+        let mut credit = LaneCredit::new();
         for before in 0..100 {
             let data = data_among(&mut credit.clone(), 36_000);
             assert!((3_997..=4_000).contains(&data), "{data} after {before}");
@@ -112,7 +113,7 @@ mod tests {
 
     #[test]
     fn gaps_in_control_do_not_starve_data() {
-        let mut credit = Credit::new();
+        let mut credit = LaneCredit::new();
         let data = (0..36_000)
             .filter(|i| credit.choose(i % 32 != 31, true) == Some(Lane::Data))
             .count();
@@ -121,7 +122,7 @@ mod tests {
 
     #[test]
     fn control_alone_leaves_credit_unchanged() {
-        let mut credit = Credit::new();
+        let mut credit = LaneCredit::new();
         for _ in 0..1_000_000 {
             assert_eq!(credit.choose(true, false), Some(Lane::Control));
         }
@@ -131,7 +132,7 @@ mod tests {
 
     #[test]
     fn empty_data_lane_does_not_refill_credit() {
-        let mut credit = Credit::new();
+        let mut credit = LaneCredit::new();
         let (mut waits, mut while_waiting, mut data) = (true, 0, 0);
         while while_waiting < 3_600 {
             while_waiting += u32::from(waits);
@@ -154,7 +155,7 @@ mod tests {
             (63, 8, 4),
             (255, 32, 28),
         ] {
-            let data_before = |mut credit: Credit| {
+            let data_before = |mut credit: LaneCredit| {
                 let (mut control, mut data) = (0, 0);
                 while control <= ahead {
                     match credit.choose(true, true) {
@@ -165,12 +166,12 @@ mod tests {
                 data
             };
             assert_eq!(
-                data_before(Credit::new()),
+                data_before(LaneCredit::new()),
                 from_full,
                 "{ahead} ahead, full credit"
             );
-            let most = (0..=Credit::MAX)
-                .map(|level| data_before(Credit(level)))
+            let most = (0..=LaneCredit::MAX)
+                .map(|level| data_before(LaneCredit(level)))
                 .max();
             assert_eq!(most, Some(worst), "{ahead} ahead");
         }
@@ -181,10 +182,10 @@ mod tests {
         // `fewest[credit]` is the minimum number of data items among n dispatches with data
         // waiting, over all control arrival patterns. Dispatches with no data waiting leave the
         // credit unchanged.
-        let mut fewest = [0u32; Credit::MAX as usize + 1];
+        let mut fewest = [0u32; LaneCredit::MAX as usize + 1];
         for dispatches in 1..=3_600u32 {
             let after = |level: u32, control: bool| {
-                let mut credit = Credit(level);
+                let mut credit = LaneCredit(level);
                 let chosen = credit.choose(control, true);
                 u32::from(chosen == Some(Lane::Data)) + fewest[credit.level() as usize]
             };

@@ -26,7 +26,7 @@ from trial import Trial
 from waiting import PATIENCE_S, until
 from web import request
 
-# More than a trial and the reserve need, and less than their logs grow to without the object store.
+# More than a trial and the ballast need, and less than their logs grow to without the object store.
 FULL_BYTES = 32 << 20
 
 
@@ -340,8 +340,8 @@ def full_before_upgrade(cluster: Cluster) -> None:
         trial.finish()
 
 
-def reserve_regrows(cluster):
-    """A reserve that does not fit shrinks, and a node that starts with more space restores it."""
+def ballast_regrows(cluster):
+    """A ballast that does not fit shrinks, and a node that starts with more space restores it."""
     with own_nats(cluster, limit=7 << 20) as jetstream:
 
         def is_whole(sizes):
@@ -349,11 +349,11 @@ def reserve_regrows(cluster):
             return info["state"]["messages"] == info["config"]["max_msgs"] in sizes
 
         node = cluster.start_alone()
-        until("a smaller reserve", lambda: is_whole(range(1, 7)) and health(node).status == 200)
+        until("a smaller ballast", lambda: is_whole(range(1, 7)) and health(node).status == 200)
         node.kill()
         set_limit(jetstream, None)
         cluster.start_nodes()
-        until("the usual reserve", lambda: is_whole([SHARDS + 2]))
+        until("the usual ballast", lambda: is_whole([SHARDS + 2]))
 
 
 def rival_changes(cluster):
@@ -380,7 +380,7 @@ SCENARIOS = [
     full_account,
     full_without_s3,
     full_before_upgrade,
-    reserve_regrows,
+    ballast_regrows,
     rival_changes,
     backup,
 ]

@@ -347,7 +347,7 @@ fn a_mapped_tail_survives_a_copy_of_the_directory_and_a_full_disk() {
 #[test]
 #[ignore = "run by tests/full_disk.sh"]
 fn a_copy_of_a_stopped_directory_leaves_both_room_for_acks() {
-    // The reserves of the copy can be holes too, so it must have been opened before the disk fills.
+    // The ballasts of the copy can be holes too, so it must have been opened before the disk fills.
     for (used, fills_before_open) in [("data", false), ("data", true), ("copy", false)] {
         println!("{used}, which is full before the open: {fills_before_open}");
         let (folder, mut backlog) = (folder(), Backlog::default());

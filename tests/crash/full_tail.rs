@@ -226,9 +226,9 @@ fn a_tail_that_waits_is_stored_once_the_other_file_is_gone() {
     victim.consume(&engine, &all, |_| false);
 }
 
-/// A program that keeps filling the disk takes whatever the reserves release.
+/// A program that keeps filling the disk takes whatever the ballasts release.
 #[test]
-fn a_full_disk_opens_without_its_reserves() {
+fn a_full_disk_opens_without_its_ballasts() {
     let Some(mut victim) = Victim::open() else {
         return;
     };
@@ -236,8 +236,8 @@ fn a_full_disk_opens_without_its_reserves() {
     let (disk, data) = victim.kill();
     let all = Vec::from_iter(0..victim.sent.len());
     for _ in 0..5 {
-        for reserve in [".reserve", "shard-0/.reserve"] {
-            let _ = fs::remove_file(data.join(reserve));
+        for ballast in [".reserve", "shard-0/.reserve"] {
+            let _ = fs::remove_file(data.join(ballast));
         }
         fill(disk.path());
         let engine = open(&data);

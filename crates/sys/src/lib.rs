@@ -50,13 +50,14 @@ pub use cpu::times::{ThreadTimer, ThreadTimes, thread_runnable_ns};
 pub use disk::op::{CommitRoute, Completion, FileId, FileTask, Fill, IoFault, KvBatch, Op};
 pub use disk::plan::{Backend, DiskChoice, DiskPlan, DiskPlanError, DiskReport};
 pub use disk::pool::{IoCalls, IoPool, pool_threads, thread_policy};
-pub use disk::tasks::Reserves;
+pub use disk::tasks::Ballasts;
 pub use disk::{Disk, DiskStats, Shutdown};
 pub use event::flag::{Flag, SetOnDrop};
 pub use event::notify::Notifier;
 pub use event::poller::{Poller, Woken};
 pub use event::sockets::{Ready, Sockets, TcpListener, TcpStream};
 pub use fs::anchored::{Access, AnchoredPath, FileStatus, Inode};
+pub use fs::ballast::{Ballast, disable_copy_on_write, is_on_btrfs, take_space};
 pub use fs::copy::copy_file;
 pub use fs::descriptors::{
     DescriptorBudget, HeldDescriptors, raise_open_files, raise_open_files_on_demand,
@@ -73,7 +74,6 @@ pub use fs::mapped::MappedWords;
 pub use fs::mapped::huge::map_huge_buffers;
 pub use fs::margin::room_bytes;
 pub use fs::overwrite::own_blocks;
-pub use fs::reserve::{Reserve, disable_copy_on_write, is_on_btrfs, take_space};
 pub use host::limits::{Switches, process_rss_bytes, thread_cpu_ns, thread_switches};
 pub use host::{
     Fact, HostReport, Verdict, disable_huge_pages, host_report, release_arena_end,

@@ -1,8 +1,8 @@
-//! Access to NATS JetStream: connections, key-value buckets, leader elections and reserved space.
+//! Access to NATS JetStream: connections, key-value buckets, leader elections and the ballast.
 
+pub(super) mod ballast;
 pub(super) mod bucket;
 mod elections;
 pub(super) mod nats;
-pub(super) mod reserve;
 mod security;
 pub(super) mod servers;

@@ -15,9 +15,9 @@ use super::joining::Joining;
 use super::role::Role;
 use super::view::{Activity, FORMAT, NodeId, Ownership, Phase, View, to_json, unique_id};
 use crate::error::{Error, Result};
+use crate::jetstream::ballast::Ballast;
 use crate::jetstream::bucket::Bucket;
 use crate::jetstream::nats::{Connector, Nats, RETRY_DELAY, retry_during_election};
-use crate::jetstream::reserve::Reserve;
 use crate::jetstream::servers::Servers;
 use crate::log::{JetStream, Spills};
 use crate::objects::Objects;
@@ -95,13 +95,13 @@ impl Session {
                 }
             });
         };
-        let (name, reserve) = (
+        let (name, ballast) = (
             format!("{}-leases", options.name),
-            Reserve::new(&control, &options.name),
+            Ballast::new(&control, &options.name),
         );
         let open = Bucket::open(&control, &name, apply);
         let leases = match role {
-            Role::Node => reserve.release_if_stuck(open).await?,
+            Role::Node => ballast.release_if_stuck(open).await?,
             Role::Import | Role::Backup => open.await?,
         };
         let (changes, records) = watch::channel((SharedRecords::new(), 0));

@@ -1,15 +1,15 @@
 //! Frees space when JetStream is full, by moving all logs to the object store.
 //!
 //! A trim would need an append and a lease, and both need space. This needs neither, so every node does
-//! it for every log. Appends wait until the reserve is back, or they would use up its space.
+//! it for every log. Appends wait until the ballast is back, or they would use up its space.
 //!
 //! The nodes take three steps:
 //!
-//! 1. They delete the reserve. This must come first, because full NATS servers elect no leaders,
+//! 1. They delete the ballast. This must come first, because full NATS servers elect no leaders,
 //!    and so cannot purge anything.
 //! 2. They copy each log, except its last message, to the object store and purge the stream. A
 //!    takeover reads that copy, and later trims delete it.
-//! 3. They refill the reserve, or a smaller one if it does not fit, and resume. The next node that
+//! 3. They refill the ballast, or a smaller one if it does not fit, and resume. The next node that
 //!    starts restores its size.
 
 use std::collections::BTreeMap;
@@ -21,8 +21,8 @@ use pelton_shard::{Volume as _, log};
 use tokio::time;
 
 use crate::error::{Error, Result};
+use crate::jetstream::ballast::Ballast;
 use crate::jetstream::nats::retry_during_election;
-use crate::jetstream::reserve::Reserve;
 use crate::log::JetStream;
 use crate::membership::session::Session;
 use crate::retries::Request;
@@ -33,7 +33,7 @@ const ACCOUNTING_DELAY: Duration = Duration::from_secs(2);
 /// The time that other nodes get to move the logs, if this one cannot.
 const SPILL_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// How often a missing reserve is replaced.
+/// How often a missing ballast is replaced.
 const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
 const REFILL_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -46,16 +46,16 @@ const SUSPECT_AFTER: u32 = 3;
 /// Never returns.
 pub(crate) async fn keep_space(session: Arc<Session>) {
     let holds = &session.nats.holds;
-    let reserve = Reserve::new(&session.nats, &session.options.name);
-    let usual = Reserve::messages_for(session.shards);
+    let ballast = Ballast::new(&session.nats, &session.options.name);
+    let usual = Ballast::messages_for(session.shards);
     // Releases before that format take a log with spills for a damaged one.
     let can_spill = || session.view.borrow().has_spread_format();
-    warn(retry_during_election(|| reserve.enlarge(usual)).await);
+    warn(retry_during_election(|| ballast.enlarge(usual)).await);
     let mut retry = session.nats.retries.begin();
     loop {
         let (refusals, mut interval) = (holds.refusals(), REFILL_INTERVAL);
         if can_spill() && !holds.is_full() {
-            let filled = retry_during_election(|| reserve.fill(usual, refusals)).await;
+            let filled = retry_during_election(|| ballast.fill(usual, refusals)).await;
             retry.record(Request::Reserve, &filled);
             if !warn(filled) {
                 interval = REFILL_RETRY_DELAY;
@@ -73,19 +73,19 @@ pub(crate) async fn keep_space(session: Arc<Session>) {
             "JetStream is full, so writes wait; give it more space"
         );
         match can_spill() {
-            true => free_space(&session, &reserve, usual).await,
-            false => wait_for_space(&session, &reserve).await,
+            true => free_space(&session, &ballast, usual).await,
+            false => wait_for_space(&session, &ballast).await,
         }
         log!(INFO, "jetstream_freed", "writes to JetStream resume");
     }
 }
 
-/// Returns once appends can proceed. `messages` is the size of the reserve.
-async fn free_space(session: &Session, reserve: &Reserve<'_>, mut messages: u32) {
+/// Returns once appends can proceed. `messages` is the size of the ballast.
+async fn free_space(session: &Session, ballast: &Ballast<'_>, mut messages: u32) {
     let holds = &session.nats.holds;
     let mut retry = session.nats.retries.begin();
     while holds.is_full() {
-        warn(retry_during_election(|| reserve.release()).await);
+        warn(retry_during_election(|| ballast.release()).await);
         let spilled = spill_all(session).await;
         retry.record(Request::Spill, &spilled);
         let is_spilled = warn(spilled);
@@ -97,7 +97,7 @@ async fn free_space(session: &Session, reserve: &Reserve<'_>, mut messages: u32)
         .await;
         // Even after a failure, since another node or an operator may have made room.
         let refusals = holds.refusals();
-        let is_filled = warn(retry_during_election(|| reserve.fill(messages, refusals)).await);
+        let is_filled = warn(retry_during_election(|| ballast.fill(messages, refusals)).await);
         if is_spilled || is_filled {
             holds.on_space_freed(refusals);
         }
@@ -108,12 +108,12 @@ async fn free_space(session: &Session, reserve: &Reserve<'_>, mut messages: u32)
     }
 }
 
-async fn wait_for_space(session: &Session, reserve: &Reserve<'_>) {
+async fn wait_for_space(session: &Session, ballast: &Ballast<'_>) {
     let holds = &session.nats.holds;
     while holds.is_full() {
         let refusals = holds.refusals();
         time::sleep(MEASURE_INTERVAL).await;
-        if !reserve.is_needed().await {
+        if !ballast.is_needed().await {
             holds.on_space_freed(refusals);
         }
     }
@@ -157,7 +157,7 @@ pub(crate) async fn measure(session: Arc<Session>) {
         } else {
             without_lease + 1
         };
-        if without_lease >= SUSPECT_AFTER && Reserve::new(nats, cluster).is_needed().await {
+        if without_lease >= SUSPECT_AFTER && Ballast::new(nats, cluster).is_needed().await {
             nats.on_full();
         }
         if !has_lease {

@@ -9,7 +9,7 @@ use pelton_broker::storage::{
 };
 use pelton_ordered::{Entry, OrderedMap};
 use pelton_sys::{
-    Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, own_blocks, take_space, zero_range,
+    Access, AnchoredPath, Ballasts, Disk, FileId, SegmentFile, own_blocks, take_space, zero_range,
 };
 
 use crate::backend::disk_error::to_disk_error;
@@ -57,7 +57,7 @@ impl SegmentReader<'_> {
     }
 }
 
-/// Recovers the log in `dir`, and applies its repairs in order. `data_dir` has the reserve of the
+/// Recovers the log in `dir`, and applies its repairs in order. `data_dir` has the ballast of the
 /// metadata.
 pub(crate) fn recover(
     (data_dir, dir): (&AnchoredPath, &AnchoredPath),
@@ -173,7 +173,7 @@ pub(crate) fn report_truncated(monitor: &Monitor, path: &AnchoredPath, bytes: u6
 }
 
 /// Makes sure that the rest of the open segment can be written, even with the space of the
-/// reserves. A write that fails would poison the log, and no consumer could then free the disk.
+/// ballasts. A write that fails would poison the log, and no consumer could then free the disk.
 fn own_open_segment(
     (data_dir, dir): (&AnchoredPath, &AnchoredPath),
     open: &[&Unwritten],
@@ -181,7 +181,7 @@ fn own_open_segment(
     open.iter()
         .try_for_each(|Unwritten { segment, range, .. }| {
             let path = dir.join(segment.to_string());
-            Reserves::new(data_dir, dir, range.end).spend(|| own_blocks(&path, range.clone()))
+            Ballasts::new(data_dir, dir, range.end).spend(|| own_blocks(&path, range.clone()))
         })
 }
 
@@ -244,7 +244,7 @@ pub(crate) fn report_recovery(monitor: &Monitor, dir: &Path, report: &RecoverRep
     }
 }
 
-/// Opens every segment of a shard for reading and writing, sets up its reserves, and adds its
+/// Opens every segment of a shard for reading and writing, sets up its ballasts, and adds its
 /// segments and packs to `watch`.
 pub(crate) fn open_segments(
     disk: &mut Disk,
@@ -257,12 +257,12 @@ pub(crate) fn open_segments(
     segments.iter().for_each(|info| watch.add(info.id));
     segments.retain(|info| !info.id.is_pack());
     let largest = segments.iter().map(|info| info.bytes).max().unwrap_or(0);
-    let reserves = Reserves::new(data_dir, dir, largest.min(segment_bytes));
+    let ballasts = Ballasts::new(data_dir, dir, largest.min(segment_bytes));
     // A shard without durable topics takes no space.
     if !segments.is_empty() {
-        reserves.restore();
+        ballasts.restore();
     }
-    disk.set_reserves(reserves);
+    disk.set_ballasts(ballasts);
     for SegmentInfo { id, .. } in segments {
         let path = dir.join(id.to_string());
         disk.open_file(FileId(id.0), &path, Access::ReadWrite, true)

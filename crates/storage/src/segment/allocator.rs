@@ -81,7 +81,7 @@ impl Allocator {
     /// Keeps new files out of the disk's margin, unless records or a [request](Allocator::request_spare) need them.
     pub(crate) fn follow(&mut self, margin: &Margin) {
         self.is_at_margin = margin.is_reached(self.size.current());
-        // Growing takes a new set of spares and a larger reserve.
+        // Growing takes a new set of spares and a larger ballast.
         let bytes = margin.room(self.size.current()) / (self.spares_min as u64 + 1);
         self.affordable_bytes = bytes.checked_ilog2().map_or(0, |bits| 1 << bits);
     }

@@ -31,7 +31,7 @@ use crate::disk::op::{CommitRoute, Completion, FileId, FileTask, Op, RawCompleti
 use crate::disk::plan::{Backend, DiskPlan, DiskReport};
 use crate::disk::pool::{IoPool, Port};
 use crate::disk::table::{CommitProgress, Kind, OpTable, Operation, ReadProgress};
-use crate::disk::tasks::{Reserves, TaskWork};
+use crate::disk::tasks::{Ballasts, TaskWork};
 use crate::event::notify::Notifier;
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::file::SegmentFile;
@@ -53,7 +53,7 @@ pub struct Disk {
     committer: Committer,
     table: OpTable,
     files: OrderedMap<FileId, Arc<SegmentFile>>,
-    reserves: Option<Arc<Reserves>>,
+    ballasts: Option<Arc<Ballasts>>,
     pool: IoPool,
     port: Arc<Port>,
     /// The results that were taken from the port and not reaped yet, oldest first.
@@ -126,7 +126,7 @@ impl Disk {
             committer: helpers.scope(Committer::start)?,
             table: OpTable::new(IN_FLIGHT_MAX),
             files: OrderedMap::new(),
-            reserves: None,
+            ballasts: None,
             pool: pool.clone(),
             port,
             results: VecDeque::with_capacity(IN_FLIGHT_MAX),
@@ -145,9 +145,9 @@ impl Disk {
         &self.report
     }
 
-    /// Makes file tasks use and restore these reserves.
-    pub fn set_reserves(&mut self, reserves: Reserves) {
-        self.reserves = Some(Arc::new(reserves));
+    /// Makes file tasks use and restore these ballasts.
+    pub fn set_ballasts(&mut self, ballasts: Ballasts) {
+        self.ballasts = Some(Arc::new(ballasts));
     }
 
     /// Returns the ids of the open files in ascending order.
@@ -258,7 +258,7 @@ impl Disk {
                 let work = Box::new(TaskWork {
                     task: *task,
                     file,
-                    reserves: self.reserves.clone(),
+                    ballasts: self.ballasts.clone(),
                 });
                 let kind = Kind::Task(Some(work));
                 Some(self.table.insert(Operation {

@@ -84,7 +84,7 @@ pub enum FileTask {
         to_path: AnchoredPath,
         /// The new header.
         header: PageBuf,
-        /// Whether to remove the file and fail instead, if the [`Reserves`](crate::Reserves) need
+        /// Whether to remove the file and fail instead, if the [`Ballasts`](crate::Ballasts) need
         /// its space. That is always done if a new file would reserve space and this one does not.
         is_optional: bool,
     },
@@ -99,7 +99,7 @@ pub enum FileTask {
         bytes: u64,
     },
     /// Writes and syncs `memory` at the end of a file, in small steps that do not delay commits.
-    /// Uses the [`Reserves`](crate::Reserves) on a full disk. Returns `memory`.
+    /// Uses the [`Ballasts`](crate::Ballasts) on a full disk. Returns `memory`.
     Append {
         /// The file to write.
         path: AnchoredPath,

@@ -358,7 +358,7 @@ mod tests {
         let work = Work::Task(Box::new(TaskWork {
             task,
             file: None,
-            reserves: None,
+            ballasts: None,
         }));
         let port = Port::new(1, Notifier::new().unwrap());
         let job = Job {

@@ -9,11 +9,11 @@ use pelton_rings::PageBuf;
 
 use crate::disk::op::{FileTask, Fill};
 use crate::fs::anchored::{Access, AnchoredPath};
+use crate::fs::ballast::{Ballast, is_left_copied_on_write, take_space};
 use crate::fs::file::SegmentFile;
 use crate::fs::margin::room_bytes;
 use crate::fs::overwrite::own_blocks;
 use crate::fs::release::Leaving;
-use crate::fs::reserve::{Reserve, is_left_copied_on_write, take_space};
 use crate::syscall::{record_effect, with_path};
 
 /// Zeros are synced in chunks of this size. Concurrent commits had a p99 of 0.36 ms with it, and of
@@ -25,35 +25,35 @@ const SYNC_BYTES: usize = 2 << 20;
 
 static ZEROS: LazyLock<PageBuf> = LazyLock::new(|| PageBuf::new(CHUNK_BYTES as usize));
 
-/// The reserves of a disk. They are restored before a file is created or recycled, and after one is
+/// The ballasts of a disk. They are restored before a file is created or recycled, and after one is
 /// removed.
 #[derive(Debug)]
-pub struct Reserves {
-    metadata: Reserve,
+pub struct Ballasts {
+    metadata: Ballast,
     dir: AnchoredPath,
     /// The size of the largest segment so far.
     segment_bytes: AtomicU64,
 }
 
-impl Reserves {
-    /// Returns the reserves of the log in `dir` and of the metadata in `data_dir`, without creating
+impl Ballasts {
+    /// Returns the ballasts of the log in `dir` and of the metadata in `data_dir`, without creating
     /// them. The former grows when a segment of more than `segment_bytes` is created.
     #[must_use]
-    pub fn new(data_dir: &AnchoredPath, dir: &AnchoredPath, segment_bytes: u64) -> Reserves {
-        Reserves {
-            metadata: Reserve::for_metadata(data_dir),
+    pub fn new(data_dir: &AnchoredPath, dir: &AnchoredPath, segment_bytes: u64) -> Ballasts {
+        Ballasts {
+            metadata: Ballast::for_metadata(data_dir),
             dir: dir.clone(),
             segment_bytes: segment_bytes.into(),
         }
     }
 
-    /// Restores both; see [`Reserve::restore`].
+    /// Restores both; see [`Ballast::restore`].
     pub fn restore(&self) {
         self.metadata.restore();
         self.appends().restore();
     }
 
-    /// Runs `allocate`, and repeats it with space from the reserves while the disk is full. Half of
+    /// Runs `allocate`, and repeats it with space from the ballasts while the disk is full. Half of
     /// the metadata's stays.
     ///
     /// # Errors
@@ -63,17 +63,17 @@ impl Reserves {
             .or_else(|_| self.metadata.spend(allocate, || true))
     }
 
-    /// Returns the reserve of [`FileTask::Append`].
-    pub(crate) fn appends(&self) -> Reserve {
+    /// Returns the ballast of [`FileTask::Append`].
+    pub(crate) fn appends(&self) -> Ballast {
         self.appends_for(self.segment_bytes.load(Ordering::Relaxed))
     }
 
-    fn appends_for(&self, segment_bytes: u64) -> Reserve {
+    fn appends_for(&self, segment_bytes: u64) -> Ballast {
         // On a full disk, the log writes packs of at most a third of a segment.
-        Reserve::new(&self.dir, segment_bytes / 2)
+        Ballast::new(&self.dir, segment_bytes / 2)
     }
 
-    /// Sets aside the reserve for a segment of `bytes`, and keeps it if `create` then succeeds.
+    /// Sets aside the ballast for a segment of `bytes`, and keeps it if `create` then succeeds.
     fn cover(&self, bytes: u64, create: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
         let covered = self.segment_bytes.load(Ordering::Relaxed);
         self.metadata.restore();
@@ -94,7 +94,7 @@ impl Reserves {
 pub(crate) struct TaskWork {
     pub(crate) task: FileTask,
     pub(crate) file: Option<Arc<SegmentFile>>,
-    pub(crate) reserves: Option<Arc<Reserves>>,
+    pub(crate) ballasts: Option<Arc<Ballasts>>,
 }
 
 impl TaskWork {
@@ -107,8 +107,8 @@ impl TaskWork {
 
 /// Runs a task and returns its result and buffer. `closing` cancels one that writes much.
 pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, Option<PageBuf>) {
-    let reserves = work.reserves.as_deref();
-    let restore = || reserves.map_or((), Reserves::restore);
+    let ballasts = work.ballasts.as_deref();
+    let restore = || ballasts.map_or((), Ballasts::restore);
     let remove_in_steps = |path: &AnchoredPath, remove: fn(&AnchoredPath) -> io::Result<usize>| {
         let leaving = Leaving::open(path);
         remove(path)?;
@@ -125,7 +125,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             fill,
         } => {
             let create = || take_space(|| create(&path, bytes, &header, fill, closing));
-            let result = reserves.map_or_else(create, |it| it.cover(bytes, create));
+            let result = ballasts.map_or_else(create, |it| it.cover(bytes, create));
             (result, Some(header))
         }
         FileTask::Recycle {
@@ -135,7 +135,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             is_optional,
         } => {
             restore();
-            let result = match is_better_removed(&from_path, is_optional, reserves) {
+            let result = match is_better_removed(&from_path, is_optional, ballasts) {
                 true => unlink(&from_path).and_then(|_| {
                     restore();
                     let error = io::ErrorKind::StorageFull.into();
@@ -150,8 +150,8 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             offset,
             memory,
         } => {
-            let reserve = reserves.map(Reserves::appends);
-            let result = append(&path, offset, memory.as_slice(), reserve.as_ref(), closing);
+            let ballast = ballasts.map(Ballasts::appends);
+            let result = append(&path, offset, memory.as_slice(), ballast.as_ref(), closing);
             (result, Some(memory))
         }
         FileTask::Write { offset, memory, .. } => {
@@ -238,17 +238,17 @@ fn recycle(from: &AnchoredPath, to: &AnchoredPath, header: &PageBuf) -> io::Resu
     })
 }
 
-/// Space that moved from the reserve into appended files would never return if every freed file
+/// Space that moved from the ballast into appended files would never return if every freed file
 /// were recycled. And a file that is copied on write reserves no space, so it is no use as a spare.
-fn is_better_removed(path: &AnchoredPath, is_optional: bool, reserves: Option<&Reserves>) -> bool {
-    is_optional && reserves.is_some_and(|it| it.appends().is_low()) || is_left_copied_on_write(path)
+fn is_better_removed(path: &AnchoredPath, is_optional: bool, ballasts: Option<&Ballasts>) -> bool {
+    is_optional && ballasts.is_some_and(|it| it.appends().is_low()) || is_left_copied_on_write(path)
 }
 
 fn append(
     path: &AnchoredPath,
     offset: u64,
     bytes: &[u8],
-    reserve: Option<&Reserve>,
+    ballast: Option<&Ballast>,
     closing: &AtomicBool,
 ) -> io::Result<usize> {
     let mut access = match offset {
@@ -263,8 +263,8 @@ fn append(
             .and_then(|_| write_synced(&file, offset, bytes, closing))
             .map_err(|error| with_path("write to", &path.shown(), &error))
     };
-    match reserve {
-        Some(reserve) => reserve.spend(write, || false)?,
+    match ballast {
+        Some(ballast) => ballast.spend(write, || false)?,
         None => write()?,
     }
     if offset == 0 {

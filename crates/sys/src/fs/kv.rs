@@ -18,8 +18,8 @@ use redb::{
 
 use self::checked::CheckedFile;
 use crate::fs::anchored::{Access, AnchoredPath, FileStatus, Inode};
+use crate::fs::ballast::{Ballast, is_full, take_space};
 use crate::fs::overwrite::unshare;
-use crate::fs::reserve::{Reserve, is_full, take_space};
 use crate::syscall::with_path;
 
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
@@ -39,7 +39,7 @@ struct Shared {
     /// Keeps another file from getting that inode while `database` is closed.
     _file: File,
     opener: Opener,
-    reserve: Reserve,
+    ballast: Ballast,
     /// `None` after an error, until the file has been reopened.
     database: Mutex<Option<Database>>,
 }
@@ -117,14 +117,14 @@ impl Kv {
             Ok(database)
         };
         let fresh = !path.exists();
-        let reserve = Reserve::for_metadata(&path.parent());
+        let ballast = Ballast::for_metadata(&path.parent());
         let open = || open().map_err(|error| failed("open metadata", path, &error));
-        let database = reserve.spend(open, || false)?;
+        let database = ballast.spend(open, || false)?;
         if fresh {
             path.parent().sync_dir()?;
         }
         // A copy of the directory may share the blocks, and each commit on a full disk would then use up
-        // some of the reserve. That is also what happens if this fails. redb has locked the file by now.
+        // some of the ballast. That is also what happens if this fails. redb has locked the file by now.
         if let Ok(file) = path.open_file(Access::ReadWrite) {
             let _ = take_space(|| unshare(&file, 0..file.metadata()?.len()));
         }
@@ -135,7 +135,7 @@ impl Kv {
             inode: FileStatus::of(&file)?.inode,
             _file: file,
             opener,
-            reserve,
+            ballast,
             database: Mutex::new(Some(database)),
         })))
     }
@@ -164,15 +164,15 @@ impl Kv {
     /// Applies `writes` atomically and durably. Blocks for two syncs, so shards run it on the pool
     /// ([`FileTask::Kv`](crate::FileTask)).
     ///
-    /// On a full disk it uses [`Reserve::for_metadata`]. New keys get only half of that, so that
+    /// On a full disk it uses [`Ballast::for_metadata`]. New keys get only half of that, so that
     /// records can still be changed and removed.
     ///
     /// # Errors
     /// If the commit fails. The store is unchanged and accepts writes again once the cause is
     /// fixed. `InvalidData` if the file has been damaged, deleted or replaced since it was opened.
     pub fn apply(&self, writes: &[KvWrite]) -> io::Result<()> {
-        let reserve = &self.0.reserve;
-        let result = reserve.spend(|| self.commit(writes), || self.adds_key(writes));
+        let ballast = &self.0.ballast;
+        let result = ballast.spend(|| self.commit(writes), || self.adds_key(writes));
         result.inspect_err(|error| {
             WRITE_FAILURES.fetch_add(1, Ordering::Relaxed);
             crate::log!(ERROR, "metadata_write_failed", "{error}");

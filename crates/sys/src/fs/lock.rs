@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::fork::LockedFd;
 use crate::fs::anchored::{Access, AnchoredPath};
-use crate::fs::reserve::is_full;
+use crate::fs::ballast::is_full;
 use crate::syscall::{check, retry};
 
 /// An `flock` on `DIR/LOCK`, which contains the holder's process id. The kernel releases the lock

@@ -1,6 +1,7 @@
 //! Blocking file access, the metadata store and the directory lock.
 
 pub(crate) mod anchored;
+pub(crate) mod ballast;
 pub(crate) mod copy;
 pub(crate) mod descriptors;
 pub(crate) mod extents;
@@ -13,4 +14,3 @@ pub(crate) mod mapped;
 pub(crate) mod margin;
 pub(crate) mod overwrite;
 pub(crate) mod release;
-pub(crate) mod reserve;

@@ -12,10 +12,10 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::FallocateFlags;
 
 use crate::fs::anchored::{Access, AnchoredPath, FileStatus};
+use crate::fs::ballast::is_left_copied_on_write;
 use crate::fs::copy::copy_file;
 use crate::fs::extents::{first_extent, first_shared};
 use crate::fs::file::fallocate;
-use crate::fs::reserve::is_left_copied_on_write;
 use crate::syscall::{retry, with_path};
 
 const CHUNK_BYTES: u64 = 256 << 10;

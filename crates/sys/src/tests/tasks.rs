@@ -11,19 +11,19 @@ use pelton_rings::PageBuf;
 use super::{at, create, pattern};
 use crate::disk::tasks::{TaskWork, run};
 use crate::hooks::{recorded, script_writes};
-use crate::{AnchoredPath, FileTask, Fill, Kv, KvWrite, Reserve, Reserves, sync_dir};
+use crate::{AnchoredPath, Ballast, Ballasts, FileTask, Fill, Kv, KvWrite, sync_dir};
 
 /// Runs a task on this thread, so that the thread-local hooks apply.
 fn run_inline(file_task: FileTask) -> std::io::Result<usize> {
     run_with(file_task, None)
 }
 
-fn run_with(file_task: FileTask, reserves: Option<Arc<Reserves>>) -> std::io::Result<usize> {
+fn run_with(file_task: FileTask, ballasts: Option<Arc<Ballasts>>) -> std::io::Result<usize> {
     run(
         TaskWork {
             task: file_task,
             file: None,
-            reserves,
+            ballasts,
         },
         &AtomicBool::new(false),
     )
@@ -184,7 +184,7 @@ fn append_and_link_sync_their_file_and_directory() {
     let work = TaskWork {
         task: work,
         file: None,
-        reserves: None,
+        ballasts: None,
     };
     assert!(
         matches!(run(work, &closing), (Err(_), Some(_))),
@@ -211,17 +211,17 @@ fn link_copies_to_another_file_system() {
 }
 
 #[test]
-fn reserves_are_spent_on_a_full_disk_and_restored() {
+fn ballasts_are_spent_on_a_full_disk_and_restored() {
     on_tmpfs(8, |dir| {
         let [log, old, new, pack] =
             ["log", "log/old", "log/new", "log/pack"].map(|it| dir.join(it));
         fs::create_dir(&log).expect("a directory");
         let data_dir = AnchoredPath::open(dir).expect("a directory");
-        let reserves = Arc::new(Reserves::new(&data_dir, &at(&log), 0));
-        let run = |task| run_with(task, Some(reserves.clone()));
+        let ballasts = Arc::new(Ballasts::new(&data_dir, &at(&log), 0));
+        let run = |task| run_with(task, Some(ballasts.clone()));
         let kv = Kv::open(&dir.join("kv")).expect("a store");
         run(create(&old, 1 << 20, Fill::Allocate)).expect("created");
-        run(create(&new, 4 << 20, Fill::Allocate)).expect_err("its reserve comes first");
+        run(create(&new, 4 << 20, Fill::Allocate)).expect_err("its ballast comes first");
         assert_eq!(
             log.join(".reserve").metadata().expect("there").len(),
             512 << 10
@@ -241,7 +241,7 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
         write(0, Some(pattern(60_000))).expect("half is kept for changes");
         write(0, None).expect("and for removals");
 
-        run(append(&pack, 0, 256 << 10)).expect("the reserve has room");
+        run(append(&pack, 0, 256 << 10)).expect("the ballast has room");
         let recycle = |from: &Path, to: &Path, is_optional| FileTask::Recycle {
             from_path: at(from),
             to_path: at(to),
@@ -249,12 +249,12 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
             is_optional,
         };
         run(recycle(&old, &new, false)).expect("the log needs it");
-        assert!(reserves.appends().is_low());
-        run(recycle(&new, &old, true)).expect_err("the reserves need it");
+        assert!(ballasts.appends().is_low());
+        run(recycle(&new, &old, true)).expect_err("the ballasts need it");
         assert!(!old.exists() && !new.exists());
         fs::remove_file(dir.join("filler")).expect("removed");
         run(FileTask::Unlink { path: at(&pack) }).expect("removed");
-        assert!(!reserves.appends().is_low() && !Reserve::for_metadata(&data_dir).is_low());
+        assert!(!ballasts.appends().is_low() && !Ballast::for_metadata(&data_dir).is_low());
     });
 }
 

@@ -13,10 +13,10 @@ use crate::fs::extents::first_shared;
 use crate::fs::file::fallocate;
 use crate::syscall::{check, retry};
 
-const RESERVE_FILE: &str = ".reserve";
+const BALLAST_FILE: &str = ".reserve";
 /// Enough for hundreds of transactions, even if redb reused none of its pages.
 const METADATA_BYTES: u64 = 2 << 20;
-/// A reserve shrinks and grows in this many steps, so that other programs get little of it.
+/// A ballast shrinks and grows in this many steps, so that other programs get little of it.
 const STEPS: u64 = 16;
 /// `FS_NOCOW_FL` of `linux/fs.h`.
 const NO_COPY_ON_WRITE: libc::c_int = 0x0080_0000;
@@ -31,23 +31,23 @@ static RELEASED: RwLock<()> = RwLock::new(());
 /// On btrfs, `cp` shares even the blocks that were never written, and releasing those would free nothing.
 /// It does not share blocks past the end of a file, so there the file is empty and its blocks lie past its end.
 #[derive(Clone, Debug)]
-pub struct Reserve {
+pub struct Ballast {
     path: AnchoredPath,
     bytes: u64,
 }
 
-impl Reserve {
-    /// Returns the reserve of `bytes` in `dir`, without creating it.
+impl Ballast {
+    /// Returns the ballast of `bytes` in `dir`, without creating it.
     #[must_use]
-    pub fn new(dir: &AnchoredPath, bytes: u64) -> Reserve {
-        let path = dir.join(RESERVE_FILE);
-        Reserve { path, bytes }
+    pub fn new(dir: &AnchoredPath, bytes: u64) -> Ballast {
+        let path = dir.join(BALLAST_FILE);
+        Ballast { path, bytes }
     }
 
-    /// Returns the reserve that each [`Kv`](crate::Kv) in `dir` uses, if it has been created.
+    /// Returns the ballast that each [`Kv`](crate::Kv) in `dir` uses, if it has been created.
     #[must_use]
-    pub fn for_metadata(dir: &AnchoredPath) -> Reserve {
-        Reserve::new(dir, METADATA_BYTES)
+    pub fn for_metadata(dir: &AnchoredPath) -> Ballast {
+        Ballast::new(dir, METADATA_BYTES)
     }
 
     /// Creates the file, and brings it as close to its size as the disk allows. Errors are ignored,
@@ -68,7 +68,7 @@ impl Reserve {
     }
 
     /// Runs `write`, and repeats it with more released space while the disk is full. If
-    /// `keeps_half` then returns true, half of the reserve stays for more urgent writes.
+    /// `keeps_half` then returns true, half of the ballast stays for more urgent writes.
     pub(crate) fn spend<T>(
         &self,
         mut write: impl FnMut() -> io::Result<T>,
@@ -141,30 +141,30 @@ impl Reserve {
     }
 }
 
-fn held_by(reserve: &FileStatus) -> u64 {
-    match reserve.bytes {
-        0 => reserve.allocated_bytes,
+fn held_by(ballast: &FileStatus) -> u64 {
+    match ballast.bytes {
+        0 => ballast.allocated_bytes,
         bytes => bytes,
     }
 }
 
-/// Frees the blocks of a reserve beyond the first `bytes`.
-fn shrink(reserve: &File, bytes: u64) -> io::Result<()> {
-    let status = FileStatus::of(reserve)?;
+/// Frees the blocks of a ballast beyond the first `bytes`.
+fn shrink(ballast: &File, bytes: u64) -> io::Result<()> {
+    let status = FileStatus::of(ballast)?;
     if status.bytes > 0 {
-        return reserve.set_len(bytes);
+        return ballast.set_len(bytes);
     }
     let mode = FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE;
     let excess = status.allocated_bytes.saturating_sub(bytes);
-    retry(|| Ok(rustix::fs::fallocate(reserve, mode, bytes, excess)?))
+    retry(|| Ok(rustix::fs::fallocate(ballast, mode, bytes, excess)?))
 }
 
-fn is_shared(reserve: &File) -> bool {
-    let bytes = reserve.metadata().map_or(0, |it| it.len());
-    first_shared(reserve, 0..bytes).is_ok_and(|it| it.is_some())
+fn is_shared(ballast: &File) -> bool {
+    let bytes = ballast.metadata().map_or(0, |it| it.len());
+    first_shared(ballast, 0..bytes).is_ok_and(|it| it.is_some())
 }
 
-/// Runs `allocate` at a time when it cannot take the space that a reserve has just released.
+/// Runs `allocate` at a time when it cannot take the space that a ballast has just released.
 pub fn take_space<T>(allocate: impl FnOnce() -> T) -> T {
     let _shared = RELEASED.read().unwrap_or_else(PoisonError::into_inner);
     allocate()
@@ -230,53 +230,53 @@ mod tests {
 
     const BYTES: u64 = 1 << 20;
 
-    /// Tries a write that succeeds once the reserve has given up `needed` bytes.
-    fn spend(reserve: &Reserve, needed: u64, keeps_half: bool) -> io::Result<()> {
-        let write = || match BYTES - reserve.held() >= needed {
+    /// Tries a write that succeeds once the ballast has given up `needed` bytes.
+    fn spend(ballast: &Ballast, needed: u64, keeps_half: bool) -> io::Result<()> {
+        let write = || match BYTES - ballast.held() >= needed {
             true => Ok(()),
             false => Err(io::ErrorKind::StorageFull.into()),
         };
-        reserve.spend(write, || keeps_half)
+        ballast.spend(write, || keeps_half)
     }
 
     #[test]
     fn releases_only_what_a_write_needs() {
         let dir = tempfile::tempdir().unwrap();
-        let reserve = Reserve::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
-        reserve.restore();
-        spend(&reserve, 0, false).unwrap();
-        assert_eq!(reserve.held(), BYTES);
-        spend(&reserve, 1, false).unwrap();
-        assert_eq!(reserve.held(), BYTES - BYTES / STEPS);
-        assert!(!reserve.is_low());
-        spend(&reserve, BYTES, true).unwrap_err();
-        assert_eq!(reserve.held(), BYTES / 2);
-        assert!(reserve.is_low());
-        spend(&reserve, BYTES, false).unwrap();
-        assert!(is_full(&spend(&reserve, BYTES + 1, false).unwrap_err()));
-        reserve.restore();
-        assert_eq!(reserve.held(), BYTES);
+        let ballast = Ballast::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
+        ballast.restore();
+        spend(&ballast, 0, false).unwrap();
+        assert_eq!(ballast.held(), BYTES);
+        spend(&ballast, 1, false).unwrap();
+        assert_eq!(ballast.held(), BYTES - BYTES / STEPS);
+        assert!(!ballast.is_low());
+        spend(&ballast, BYTES, true).unwrap_err();
+        assert_eq!(ballast.held(), BYTES / 2);
+        assert!(ballast.is_low());
+        spend(&ballast, BYTES, false).unwrap();
+        assert!(is_full(&spend(&ballast, BYTES + 1, false).unwrap_err()));
+        ballast.restore();
+        assert_eq!(ballast.held(), BYTES);
     }
 
     #[test]
     fn a_sparse_copy_of_any_length_is_restored() {
         for len in [BYTES / 2, BYTES, 2 * BYTES] {
             let dir = tempfile::tempdir().unwrap();
-            let reserve = Reserve::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
-            let file = reserve.path.open_or_create().unwrap();
+            let ballast = Ballast::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
+            let file = ballast.path.open_or_create().unwrap();
             file.set_len(len).unwrap();
-            reserve.restore();
-            assert!(reserve.held() == BYTES && !FileStatus::of(&file).unwrap().is_sparse);
+            ballast.restore();
+            assert!(ballast.held() == BYTES && !FileStatus::of(&file).unwrap().is_sparse);
         }
     }
 
     #[test]
     fn other_errors_release_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let reserve = Reserve::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
-        reserve.restore();
-        let failed = reserve.spend(|| Err::<(), _>(io::Error::other("no")), || false);
+        let ballast = Ballast::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
+        ballast.restore();
+        let failed = ballast.spend(|| Err::<(), _>(io::Error::other("no")), || false);
         assert_eq!(failed.unwrap_err().to_string(), "no");
-        assert_eq!(reserve.held(), BYTES);
+        assert_eq!(ballast.held(), BYTES);
     }
 }

@@ -16,15 +16,15 @@ use crate::error::{Error, Result};
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(crate) struct Reserve<'a> {
+pub(crate) struct Ballast<'a> {
     nats: &'a Nats,
     name: String,
     subject: String,
 }
 
-impl<'a> Reserve<'a> {
-    pub(crate) fn new(nats: &'a Nats, cluster: &str) -> Reserve<'a> {
-        Reserve {
+impl<'a> Ballast<'a> {
+    pub(crate) fn new(nats: &'a Nats, cluster: &str) -> Ballast<'a> {
+        Ballast {
             nats,
             name: format!("{cluster}-reserve"),
             subject: format!("{cluster}.reserve"),
@@ -36,7 +36,7 @@ impl<'a> Reserve<'a> {
         (shards + 2).min(64)
     }
 
-    /// Raises the size of a reserve that had to be made smaller.
+    /// Raises the size of a ballast that had to be made smaller.
     pub(crate) async fn enlarge(&self, messages: u32) -> Result<()> {
         let mut config = match self.nats.jetstream.get_stream(&self.name).await {
             Ok(stream) => stream.cached_info().config.clone(),

@@ -7,7 +7,7 @@ use std::{env, fs};
 use anyhow::{Context as _, Result, bail, ensure};
 use pelton_overview::{CPU, Reading, Round};
 
-use crate::tail::Load;
+use crate::tail_latency::Load;
 
 /// Returns the round, and a note on what the JVM did meanwhile.
 ///

@@ -7,7 +7,7 @@ mod in_process;
 mod jvm;
 mod options;
 mod report;
-mod tail;
+mod tail_latency;
 mod tasks;
 mod workload;
 
@@ -35,7 +35,7 @@ const TAIL_ROUNDS: u32 = 3;
 fn main() -> Result<()> {
     let options = Options::parse();
     if let Some(names) = &options.tail {
-        return run_tail(&tail::select(names)?, &options);
+        return run_tail(&tail_latency::select(names)?, &options);
     }
     let names = options.selected();
     if options.list {
@@ -83,8 +83,8 @@ fn run_scenes(names: &[String], options: &Options) -> Result<()> {
     )?)
 }
 
-fn run_tail(rows: &[tail::Name], options: &Options) -> Result<()> {
-    let needs_java = rows.iter().any(tail::Name::needs_java);
+fn run_tail(rows: &[tail_latency::Name], options: &Options) -> Result<()> {
+    let needs_java = rows.iter().any(tail_latency::Name::needs_java);
     if options.list && needs_java {
         println!("jvm");
     }
@@ -103,7 +103,7 @@ fn run_tail(rows: &[tail::Name], options: &Options) -> Result<()> {
         dir: Some(data.path().to_owned()),
         ..pelton_overview::Plan::default()
     };
-    let load = tail::Load {
+    let load = tail_latency::Load {
         paced: options.seconds,
         stream: options.stream_seconds,
         traces: options.trace,
@@ -112,7 +112,7 @@ fn run_tail(rows: &[tail::Name], options: &Options) -> Result<()> {
             Ok(jvm::round(&build, shm, peer, dir, load)?)
         },
     };
-    Ok(tail::run(
+    Ok(tail_latency::run(
         rows,
         &load,
         &plan,

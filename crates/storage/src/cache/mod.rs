@@ -14,7 +14,7 @@ pub(crate) mod record;
 pub(crate) mod reserve;
 pub(crate) mod shortage;
 mod spare_reads;
-mod tail_limit;
+mod tail_cache_limit;
 mod tight;
 
 use std::ops::Range;
@@ -35,7 +35,7 @@ use crate::cache::pool::{
 };
 use crate::cache::record::Origin;
 use crate::cache::reserve::Reserves;
-use crate::cache::tail_limit::TailLimit;
+use crate::cache::tail_cache_limit::TailCacheLimit;
 use crate::entry::EntryMeta;
 use crate::event::{Events, LogEvent, Refused};
 use crate::page::PageBuf;
@@ -169,7 +169,7 @@ impl FrozenBuf {
 pub(crate) struct Cache {
     pool: BufPool,
     eviction: EvictionList,
-    tail_limit: TailLimit,
+    tail_limit: TailCacheLimit,
     backlog_bytes: u64,
     /// The part of it that waits for a first subscriber.
     unclaimed_bytes: u64,
@@ -217,7 +217,7 @@ impl Cache {
         Cache {
             pool,
             eviction: EvictionList::default(),
-            tail_limit: TailLimit {
+            tail_limit: TailCacheLimit {
                 own_bytes: tail_bytes_max,
                 loan_bytes: 0,
             },
@@ -507,7 +507,7 @@ impl Cache {
         self.pool.open_stored_bytes() > self.tail_limit.own_bytes / 2
     }
 
-    /// See [`TailLimit::has_loan`].
+    /// See [`TailCacheLimit::has_loan`].
     #[inline(always)]
     pub(crate) fn has_tail_loan(&self) -> bool {
         self.tail_limit.has_loan(self.eviction.tail_bytes())

@@ -2,14 +2,14 @@
 
 /// The limits on the appended entries of durable topics that stay in memory.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TailLimit {
+pub(super) struct TailCacheLimit {
     /// The cache's own part of the memory.
     pub(super) own_bytes: u64,
     /// See [`MemoryLimits::tail_loan_bytes`](super::limits::MemoryLimits::tail_loan_bytes).
     pub(super) loan_bytes: u64,
 }
 
-impl TailLimit {
+impl TailCacheLimit {
     /// Returns whether a cache of `used` bytes has borrowed memory, which it must return as soon as others use
     /// theirs.
     #[inline(always)]
@@ -17,7 +17,7 @@ impl TailLimit {
         used > self.own_bytes && self.loan_bytes > 0
     }
 
-    /// Like [`TailLimit::has_loan`], but ignores the little by which a full cache exceeds its size between two
+    /// Like [`TailCacheLimit::has_loan`], but ignores the little by which a full cache exceeds its size between two
     /// evictions.
     pub(super) fn has_lasting_loan(self, used: u64) -> bool {
         self.has_loan(used.saturating_sub(self.own_bytes / 8))

@@ -19,12 +19,17 @@ pub(crate) const MOVED_TO_LAST: usize = 8;
 /// few entries does not allocate each time.
 pub(crate) const KEPT_CAPACITY_MAX: usize = 16;
 
+/// The entries of this many chunks can be counted in a `u32`.
+const CHUNKS_MAX: usize = u32::MAX as usize / CHUNK_ENTRIES_MAX;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Chunks<K, V> {
-    /// A chunk is empty only if it is the only one. The list has no spare capacity, because most
+    /// The chunks in use, and then the *spares*, which are empty. A chunk in use is empty only if it
+    /// is the only one. The list has no further capacity and the counts are narrow, because most
     /// maps have at most one chunk, and every topic has many maps.
     pub(crate) list: Box<[Vec<(K, V)>]>,
-    pub(crate) len: usize,
+    used: u32,
+    pub(crate) len: u32,
 }
 
 /// The place of an entry, or of the gap before it. `index` may be the length of the chunk.
@@ -45,8 +50,19 @@ impl<K, V> Chunks<K, V> {
     pub(crate) fn new() -> Self {
         Chunks {
             list: Box::new([]),
+            used: 0,
             len: 0,
         }
+    }
+
+    /// Returns the number of chunks in use.
+    pub(crate) fn used(&self) -> usize {
+        self.used as usize
+    }
+
+    /// Returns the last chunk in use.
+    pub(crate) fn last(&self) -> Option<&Vec<(K, V)>> {
+        self.list.get(self.used().wrapping_sub(1))
     }
 
     /// The closure is a trait object, so that this is compiled once for each type of map.
@@ -55,11 +71,11 @@ impl<K, V> Chunks<K, V> {
         for chunk in &mut self.list {
             let before = chunk.len();
             chunk.retain_mut(|(key, value)| keep(key, value));
-            self.len -= before - chunk.len();
+            self.len -= (before - chunk.len()) as u32;
         }
         // Joining changes only the places from `chunk` on, so the pass goes backwards.
-        for chunk in (0..self.list.len()).rev() {
-            self.tidy(chunk);
+        for chunk in (0..self.used()).rev() {
+            self.tidy(chunk, false);
         }
     }
 
@@ -74,8 +90,8 @@ impl<K, V> Chunks<K, V> {
     /// Returns the gap after the last entry.
     pub(crate) fn end(&self) -> Place {
         Place {
-            chunk: self.list.len().saturating_sub(1),
-            index: self.list.last().map_or(0, Vec::len),
+            chunk: self.used().saturating_sub(1),
+            index: self.last().map_or(0, Vec::len),
         }
     }
 
@@ -93,21 +109,25 @@ impl<K, V> Chunks<K, V> {
     /// Makes room at a place whose chunk is full or missing, and returns where that place is now.
     #[cold]
     fn add_chunk(&mut self, at: Place) -> Place {
-        let (chunk, kept) = match self.list.len() {
+        let used = self.used();
+        assert!(used < CHUNKS_MAX, "a map has too many entries");
+        let (chunk, kept) = match used {
             0 => (0, 0),
             // Most keys are counters. For an entry that follows all others, the chunk stays nearly
             // full, because splitting it in the middle would leave every chunk half empty.
             _ if at == self.end() => (at.chunk + 1, CHUNK_ENTRIES_MAX - MOVED_TO_LAST),
             _ => (at.chunk + 1, CHUNK_ENTRIES_MAX / 2),
         };
-        let rest = match self.list.get_mut(at.chunk) {
-            Some(full) => full.split_off(kept),
-            None => Vec::new(),
-        };
         self.edit_chunks(|chunks| {
+            let spare = (chunks.len() > used).then(|| chunks.pop()).flatten();
+            let mut rest = spare.unwrap_or_default();
+            if let Some(full) = chunks.get_mut(at.chunk) {
+                rest.extend(full.drain(kept..));
+            }
             chunks.reserve_exact(1);
             chunks.insert(chunk, rest);
         });
+        self.used += 1;
         match at.index.checked_sub(kept) {
             Some(index) => Place { chunk, index },
             None => at,
@@ -119,18 +139,37 @@ impl<K, V> Chunks<K, V> {
         let chunk = &mut self.list[at.chunk];
         let entry = chunk.remove(at.index);
         self.len -= 1;
-        if chunk.capacity() > KEPT_CAPACITY_MAX || self.list.len() > 1 {
-            self.tidy(at.chunk);
+        if chunk.capacity() > KEPT_CAPACITY_MAX || self.used > 1 {
+            self.tidy(at.chunk, false);
         }
         entry
+    }
+
+    /// Like [`Chunks::remove_at`], but a chunk that is no longer needed becomes a spare.
+    pub(crate) fn remove_keeping_room(&mut self, at: Place) -> (K, V) {
+        let entry = self.list[at.chunk].remove(at.index);
+        self.len -= 1;
+        if self.used > 1 {
+            self.tidy(at.chunk, true);
+        }
+        entry
+    }
+
+    /// Frees the chunks without entries, if they are far more than `expected` entries need.
+    pub(crate) fn shrink(&mut self, expected: usize) {
+        let needed = if self.len == 0 { 0 } else { self.used() };
+        if (self.list.len() - needed) * (CHUNK_ENTRIES_MAX / 4) > expected {
+            self.edit_chunks(|chunks| chunks.truncate(needed));
+            self.used = needed as u32;
+        }
     }
 
     /// Frees memory after a chunk has lost entries: drops it if it is empty, or joins it with a
     /// neighbour if both are small. The only chunk of a map is made smaller instead.
     #[inline(never)]
-    fn tidy(&mut self, chunk: usize) {
+    fn tidy(&mut self, chunk: usize, keeps_spare: bool) {
         let len = self.list[chunk].len();
-        if self.list.len() == 1 {
+        if self.used == 1 {
             if len < self.list[0].capacity() / 4 {
                 self.list[0].shrink_to(KEPT_CAPACITY_MAX.max(2 * len));
             }
@@ -139,15 +178,21 @@ impl<K, V> Chunks<K, V> {
         let fits = |other: &Vec<(K, V)>| len + other.len() <= JOINED_ENTRIES_MAX;
         let removed = if len == 0 || chunk > 0 && fits(&self.list[chunk - 1]) {
             chunk
-        } else if self.list.get(chunk + 1).is_some_and(fits) {
+        } else if chunk + 1 < self.used() && fits(&self.list[chunk + 1]) {
             chunk + 1
         } else {
             return;
         };
-        let mut entries = self.edit_chunks(|chunks| chunks.remove(removed));
-        if len > 0 {
-            self.list[removed - 1].append(&mut entries);
-        }
+        self.used -= 1;
+        self.edit_chunks(|chunks| {
+            let mut entries = chunks.remove(removed);
+            if len > 0 {
+                chunks[removed - 1].append(&mut entries);
+            }
+            if keeps_spare {
+                chunks.push(entries);
+            }
+        });
     }
 }
 
@@ -169,7 +214,7 @@ impl<K: Ord, V> Chunks<K, V> {
     where
         K: Borrow<Q>,
     {
-        let chunk = self.list[1..].partition_point(|it| it[0].0.borrow() <= key);
+        let chunk = self.list[1..self.used()].partition_point(|it| it[0].0.borrow() <= key);
         match self.list[chunk].binary_search_by(|it| it.0.borrow().cmp(key)) {
             Ok(index) => Ok(Place { chunk, index }),
             Err(index) => Err(Place { chunk, index }),
@@ -209,14 +254,16 @@ impl<K: Ord, V> Chunks<K, V> {
         let at = self.find(key).unwrap_or_else(|gap| gap);
         let mut chunks = self.edit_chunks(|chunks| chunks.split_off(at.chunk + 1));
         chunks.insert(0, self.list[at.chunk].split_off(at.index));
-        let len = chunks.iter().map(Vec::len).sum();
+        let len = chunks.iter().map(Vec::len).sum::<usize>() as u32;
         let mut rest = Chunks {
             list: chunks.into_boxed_slice(),
+            used: self.used - at.chunk as u32,
             len,
         };
         self.len -= len;
-        self.tidy(at.chunk);
-        rest.tidy(0);
+        self.used = at.chunk as u32 + 1;
+        self.tidy(at.chunk, false);
+        rest.tidy(0, false);
         rest
     }
 }

@@ -26,7 +26,7 @@ impl<K, V> OrderedMap<K, V> {
     /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len
+        self.0.len as usize
     }
 
     /// Returns whether the map has no entry.
@@ -38,6 +38,12 @@ impl<K, V> OrderedMap<K, V> {
     /// Removes all entries, and frees their memory.
     pub fn clear(&mut self) {
         *self = Self::new();
+    }
+
+    /// Frees the room that [`OrderedMap::remove_keeping_room`] has kept, if it is far more than
+    /// `expected` entries need.
+    pub fn shrink(&mut self, expected: usize) {
+        self.0.shrink(expected);
     }
 
     /// Iterates over the entries in the order of their keys.
@@ -88,7 +94,7 @@ impl<K, V> OrderedMap<K, V> {
     /// Returns the entry with the highest key.
     #[must_use]
     pub fn last_key_value(&self) -> Option<(&K, &V)> {
-        let (key, value) = self.0.list.last()?.last()?;
+        let (key, value) = self.0.last()?.last()?;
         Some((key, value))
     }
 
@@ -145,6 +151,14 @@ impl<K: Ord, V> OrderedMap<K, V> {
         IterMut::between(&mut self.0.list, start, end)
     }
 
+    /// Returns the first entry whose key is at least `key`. It is cheaper than a range.
+    pub fn first_from(&self, key: &K) -> Option<(&K, &V)> {
+        let (Ok(at) | Err(at)) = self.0.find(key);
+        let here = self.0.list.get(at.chunk)?.get(at.index);
+        let (key, value) = here.or_else(|| self.0.list.get(at.chunk + 1)?.first())?;
+        Some((key, value))
+    }
+
     /// Returns whether the map has `key`.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
@@ -196,6 +210,13 @@ impl<K: Ord, V> OrderedMap<K, V> {
         K: Borrow<Q>,
     {
         self.remove_entry(key).map(|(_, value)| value)
+    }
+
+    /// Like [`OrderedMap::remove`], but it frees no memory until [`OrderedMap::shrink`]. Entries can
+    /// thus pass through the map without allocations.
+    pub fn remove_keeping_room(&mut self, key: &K) -> Option<V> {
+        let at = self.0.find(key).ok()?;
+        Some(self.0.remove_keeping_room(at).1)
     }
 
     /// Removes `key`, and returns the stored key with its value.

@@ -1,7 +1,7 @@
 //! Compares the map, the set and the sort with those of the standard library.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use proptest::prelude::*;
 
@@ -16,6 +16,8 @@ enum Step {
     Insert(Vec<u16>),
     Count(Vec<u16>),
     Remove(Vec<u16>),
+    RemoveKeepingRoom(Vec<u16>),
+    Shrink(usize),
     PopFirst(u16),
     PopLast(u16),
     KeepMultiplesOf(u16),
@@ -45,6 +47,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => run_of_keys().prop_map(Step::Insert),
         2 => run_of_keys().prop_map(Step::Count),
         3 => run_of_keys().prop_map(Step::Remove),
+        3 => run_of_keys().prop_map(Step::RemoveKeepingRoom),
+        1 => (0..100_usize).prop_map(Step::Shrink),
         1 => (1..300_u16).prop_map(Step::PopFirst),
         1 => (1..300_u16).prop_map(Step::PopLast),
         1 => (1..9_u16).prop_map(Step::KeepMultiplesOf),
@@ -72,7 +76,9 @@ fn assert_same(map: &OrderedMap<u16, u32>, model: &BTreeMap<u16, u32>) {
     assert_eq!(map.first_key_value(), model.first_key_value());
     assert_eq!(map.last_key_value(), model.last_key_value());
     assert!(map.0.list.iter().all(|it| it.len() <= CHUNK_ENTRIES_MAX));
-    assert!(map.0.list.len() == 1 || map.0.list.iter().all(|it| !it.is_empty()));
+    let (used, spares) = map.0.list.split_at(map.0.used());
+    assert!(used.len() == 1 || used.iter().all(|it| !it.is_empty()));
+    assert!(spares.iter().all(Vec::is_empty));
 }
 
 fn apply(step: Step, map: &mut OrderedMap<u16, u32>, model: &mut BTreeMap<u16, u32>, value: u32) {
@@ -95,6 +101,13 @@ fn apply(step: Step, map: &mut OrderedMap<u16, u32>, model: &mut BTreeMap<u16, u
                 assert!(matches!(map.entry(key), Entry::Vacant(_)));
             }
         }
+        Step::RemoveKeepingRoom(keys) => {
+            for key in keys {
+                assert_eq!(map.first_from(&key), model.range(key..).next());
+                assert_eq!(map.remove_keeping_room(&key), model.remove(&key));
+            }
+        }
+        Step::Shrink(expected) => map.shrink(expected),
         Step::PopFirst(count) => {
             (0..count).for_each(|_| assert_eq!(map.pop_first(), model.pop_first()))
         }
@@ -205,6 +218,42 @@ fn removals_free_memory() {
         }
         assert!(capacity(&map) <= KEPT_CAPACITY_MAX);
     }
+}
+
+#[test]
+fn a_map_that_keeps_its_room_stays_a_quarter_full() {
+    let (mut map, mut model, mut random) = (OrderedMap::new(), BTreeMap::new(), 1_u32);
+    for step in 0..200_000 {
+        random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        let key = random >> 20;
+        assert_eq!(map.first_from(&key), model.range(key..).next());
+        // The map grows, changes, and empties in turn.
+        if (random >> 16) % 2 >= step / 20_000 % 3 {
+            assert_eq!(map.insert(key, step), model.insert(key, step));
+        } else {
+            assert_eq!(map.remove_keeping_room(&key), model.remove(&key));
+        }
+        assert_eq!(map.is_empty(), model.is_empty());
+        assert!(map.0.used() <= model.len() / (CHUNK_ENTRIES_MAX / 4) + 1);
+    }
+    (model.keys()).for_each(|key| _ = map.remove_keeping_room(key));
+    map.shrink(model.len() * 2);
+    assert!(map.0.list.len() > map.0.used());
+    map.shrink(0);
+    assert!(map.0.list.is_empty());
+}
+
+#[test]
+fn bursts_reuse_the_room_that_was_kept() {
+    let mut map = OrderedMap::new();
+    let mut burst = |keys: Range<u32>| {
+        map.extend(keys.clone().map(|key| (key, ())));
+        keys.for_each(|key| _ = map.remove_keeping_room(&key));
+        let chunks = map.0.list.iter().map(|it| (it.as_ptr(), it.capacity()));
+        (map.0.list.as_ptr(), BTreeSet::from_iter(chunks))
+    };
+    let memory = Vec::from_iter((0..20).map(|it| burst(it * 1_000..(it + 1) * 1_000)));
+    assert!(memory[10].1.len() > 1 && memory[10..].iter().all(|it| *it == memory[10]));
 }
 
 #[test]

@@ -15,7 +15,6 @@ mod queues;
 mod ring;
 mod split;
 mod sticky;
-mod tree;
 
 #[cfg(test)]
 mod order_model;

@@ -17,11 +17,10 @@
 //! the first in its list. Each eligible owner is listed by that entry, so finding the next one of all
 //! never scans the blocked ones.
 
-use pelton_ordered::OrderedSet;
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::keys::lookup::{KnownOwners, Slots};
 use crate::keys::queues::OwnerQueues;
-use crate::keys::tree::Tree;
 use crate::keys::{AssignError, Change, KeyRange, Owners};
 
 /// The owners, holders and waiting entries of one Key_Shared subscription.
@@ -40,10 +39,10 @@ pub struct KeyOrder {
     free: Vec<u16>,
     queues: OwnerQueues,
     /// The waiting entries that are not queued, by hash and ordinal.
-    tree: Tree<(u16, u64), Wait>,
+    tree: OrderedMap<(u16, u64), Wait>,
     /// Owner, ordinal and hash of those among them that wait only for their owner. In ordered mode,
     /// at most one per hash.
-    ready: Tree<(u32, u64, u16)>,
+    ready: OrderedMap<(u32, u64, u16), ()>,
     /// The lowest ready ordinal of each eligible owner.
     fronts: OrderedSet<(u64, u32)>,
     eligible: Slots,
@@ -163,8 +162,8 @@ impl KeyOrder {
             states: Vec::new(),
             free: Vec::new(),
             queues: OwnerQueues::default(),
-            tree: Tree::new(),
-            ready: Tree::new(),
+            tree: OrderedMap::new(),
+            ready: OrderedMap::new(),
             fronts: OrderedSet::new(),
             eligible: Slots::default(),
             in_replay: 0,
@@ -353,7 +352,7 @@ impl KeyOrder {
             return Some((ordinal, hash, owner));
         }
         let from = (owner, ordinal, 0);
-        let ((_, _, hash), ()) = self.ready.first_from(from).expect("a front is ready");
+        let (&(_, _, hash), ()) = self.ready.first_from(&from).expect("a front is ready");
         Some((ordinal, hash, owner))
     }
 
@@ -439,7 +438,7 @@ impl KeyOrder {
                 self.move_queue_to_tree(owner);
             }
         }
-        let Some(wait) = self.tree.remove((hash, ordinal)) else {
+        let Some(wait) = self.tree.remove_keeping_room(&(hash, ordinal)) else {
             return;
         };
         self.count(hash, wait, false);
@@ -636,7 +635,7 @@ impl KeyOrder {
     }
 
     fn first_in_tree(&self, hash: u16, from: u64) -> Option<(u64, Wait)> {
-        let ((found, ordinal), wait) = self.tree.first_from((hash, from))?;
+        let (&(found, ordinal), &wait) = self.tree.first_from(&(hash, from))?;
         (found == hash).then_some((ordinal, wait))
     }
 
@@ -708,7 +707,7 @@ impl KeyOrder {
             return;
         };
         let before = self.first_ready(owner);
-        self.ready.remove((owner, ordinal, hash));
+        self.ready.remove_keeping_room(&(owner, ordinal, hash));
         self.move_front(owner, before);
     }
 
@@ -737,7 +736,7 @@ impl KeyOrder {
         if self.ready.is_empty() {
             return None;
         }
-        let ((found, ordinal, _), ()) = self.ready.first_from((owner, 0, 0))?;
+        let (&(found, ordinal, _), ()) = self.ready.first_from(&(owner, 0, 0))?;
         (found == owner).then_some(ordinal)
     }
 }

@@ -30,7 +30,7 @@ mod turns;
 mod tests;
 
 use pelton_flow::Limits;
-use pelton_ordered::OrderedSet;
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use self::by_ordinal::ByOrdinal;
 use self::delayed::Delayed;
@@ -42,7 +42,6 @@ use self::table::{KEY_BYTES, Key, KeyTable};
 use self::turns::Turns;
 use crate::keys::hash::narrow_hash;
 use crate::keys::overrides::KeyOverrides;
-use crate::keys::tree::Tree;
 use crate::keys::{AssignError, Owners};
 
 pub(crate) use report::{KeyReport, KeyWait, shown_key};
@@ -111,7 +110,7 @@ pub(crate) struct KeyQueues {
     /// The active jobs.
     active: ByOrdinal<(KeyId, Phase)>,
     /// The key, the place and the ordinal of those that are ready.
-    ready: Tree<(KeyId, u64, u64)>,
+    ready: OrderedMap<(KeyId, u64, u64), ()>,
     /// The place of the last retry that became ready.
     last_place: u64,
     delayed: Delayed,
@@ -145,7 +144,7 @@ impl KeyQueues {
             log_order: Vec::new(),
             rates: rate.map(|it| Box::new(KeyRates::new(it, 0))),
             active: ByOrdinal::default(),
-            ready: Tree::new(),
+            ready: OrderedMap::new(),
             last_place: 0,
             delayed: Delayed::default(),
             keys_backing_off: 0,
@@ -380,7 +379,7 @@ impl KeyQueues {
             false if key.is_turn_of_retry || key.queue.len() == 0 || is_near_cap => 1,
             false => return None,
         };
-        Some(self.ready.first_from((id, place, 0))?.0.2)
+        Some(self.ready.first_from(&(id, place, 0))?.0.2)
     }
 
     /// Puts a key into a line or takes it out, after a change. Removes it if it needs no entry any more.
@@ -479,7 +478,7 @@ impl KeyQueues {
     fn deactivate(&mut self, ordinal: u64) -> Option<(KeyId, Phase)> {
         let (id, phase) = self.active.remove(&ordinal)?;
         if let Phase::Ready(place) = phase {
-            self.ready.remove((id, place, ordinal));
+            self.ready.remove_keeping_room(&(id, place, ordinal));
             self.keys[id].retries -= u32::from(place > 0);
         }
         *self.count_of(id, phase) -= 1;

@@ -53,7 +53,7 @@ impl KeyQueues {
     /// Makes the ready jobs of a key go before its queued ones, in the order of the topic.
     fn put_retries_first(&mut self, id: KeyId) {
         while self.keys[id].retries > 0
-            && let Some(((_, _, ordinal), ())) = self.ready.first_from((id, 1, 0))
+            && let Some((&(_, _, ordinal), ())) = self.ready.first_from(&(id, 1, 0))
         {
             self.deactivate(ordinal);
             self.activate(ordinal, id, Phase::Ready(0));

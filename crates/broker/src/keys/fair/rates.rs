@@ -1,11 +1,11 @@
 //! The token buckets of the keys of a pool in which all or some keys have a rate.
 
 use pelton_flow::{Limits, Rate, TokenBucket};
+use pelton_ordered::OrderedMap;
 
 use super::KeyId;
 use super::resting::Resting;
 use crate::keys::hash::narrow_hash;
-use crate::keys::tree::Tree;
 
 /// The memory that a rate adds to a key.
 pub(super) const RATE_BYTES: u64 = size_of::<KeyRate>() as u64 + 32;
@@ -16,7 +16,7 @@ pub(super) struct KeyRates {
     /// By key.
     keys: Vec<KeyRate>,
     /// When throttled keys have a token again.
-    timers: Tree<(u64, KeyId)>,
+    timers: OrderedMap<(u64, KeyId), ()>,
     resting: Resting,
     /// Whether a key with a [narrow hash](super::table) has rested.
     has_narrow_keys: bool,
@@ -57,7 +57,7 @@ impl KeyRates {
         KeyRates {
             limits,
             keys: vec![KeyRate::default(); end as usize],
-            timers: Tree::new(),
+            timers: OrderedMap::new(),
             resting: Resting::default(),
             has_narrow_keys: false,
             now_ns: 0,
@@ -115,16 +115,16 @@ impl KeyRates {
         let passed_ns = now_ns.saturating_sub(std::mem::replace(&mut self.now_ns, now_ns));
         (self.waits.iter_mut()).for_each(|it| it.ns = it.ns_after(passed_ns));
         self.resting.sweep(now_ns);
-        let ((_, key), ()) = self
+        let (&(_, key), ()) = self
             .timers
-            .first_from((0, 0))
+            .first_key_value()
             .filter(|it| it.0.0 <= now_ns)?;
         self.set_timer(key, None);
         Some(key)
     }
 
     pub(super) fn next_due_ns(&self) -> Option<u64> {
-        let token_ns = self.timers.first_from((0, 0)).map(|it| it.0.0);
+        let token_ns = self.timers.first_key_value().map(|it| it.0.0);
         token_ns
             .into_iter()
             .chain(self.resting.next_sweep_ns())
@@ -202,7 +202,7 @@ impl KeyRates {
 
     fn set_timer(&mut self, key: KeyId, at_ns: Option<u64>) {
         if let Some(old_ns) = std::mem::replace(&mut self.keys[key as usize].timer_ns, at_ns) {
-            self.timers.remove((old_ns, key));
+            self.timers.remove_keeping_room(&(old_ns, key));
             self.waits_of(key).keys -= 1;
         }
         if let Some(at_ns) = at_ns {

@@ -137,7 +137,8 @@ impl KeyQueues {
 
     /// Returns the ready jobs of a key, and then its queued ones. Some may be stale.
     fn jobs_of(&self, id: KeyId) -> impl Iterator<Item = u64> {
-        let from = move |(_, place, ordinal)| Some(self.ready.first_from((id, place, ordinal))?.0);
+        let from =
+            move |(_, place, ordinal)| Some(*self.ready.first_from(&(id, place, ordinal))?.0);
         let returned =
             std::iter::successors(from((id, 0, 0)), move |it| from((id, it.1, it.2 + 1)));
         let key = &self.keys[id];

@@ -1,15 +1,20 @@
 //! A set of ordinals that stores long runs as ranges and the rest as bits.
 
-use std::iter::successors;
+use std::mem;
 use std::ops::Range;
 
-use pelton_ordered::OrderedMap;
-
-use crate::topic::sparse::SparseArray;
+use pelton_ordered::{OrderedMap, OrdinalMap};
 
 const WORDS: usize = 8;
 /// Ordinals per chunk.
 const CHUNK: u64 = 64 * WORDS as u64;
+/// The mixed chunks that share a vector. Removing the first of them moves the others.
+const GROUP_CHUNKS: u64 = 64;
+
+/// With the alignment of a `u64`, the map would pad the key of each chunk from two bytes to eight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C, packed(2))]
+struct Word(u64);
 
 /// A set of ordinals.
 ///
@@ -19,14 +24,14 @@ pub struct Bitmap {
     /// Maps the first of consecutive full chunks to their end. The ranges do not touch.
     full: OrderedMap<u64, u64>,
     /// Chunks that are neither full nor empty.
-    mixed: SparseArray<[u64; WORDS]>,
+    mixed: OrdinalMap<[Word; WORDS], GROUP_CHUNKS, { GROUP_CHUNKS as usize }>,
 }
 
 impl Bitmap {
     /// Returns whether it has no members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.full.is_empty() && self.mixed.len() == 0
+        self.full.is_empty() && self.mixed.is_empty()
     }
 
     /// Returns the end of the full chunks from `chunk` on, if that is full.
@@ -39,7 +44,7 @@ impl Bitmap {
     pub(super) fn word(&self, index: u64) -> u64 {
         let chunk = index / WORDS as u64;
         match self.mixed.get(chunk) {
-            Some(words) => words[index as usize % WORDS],
+            Some(words) => words[index as usize % WORDS].0,
             None => self.full_end(chunk).map_or(0, |_| u64::MAX),
         }
     }
@@ -61,9 +66,9 @@ impl Bitmap {
             }
             let stop = end.min((chunk + 1) * CHUNK);
             if self.full_end(chunk).is_none() {
-                let words = self.mixed.get_or_default(chunk);
-                for_each_mask(start..stop, |word, mask| words[word] |= mask);
-                if *words == [u64::MAX; WORDS] {
+                let words = self.mixed.get_or_insert(chunk, [Word(0); WORDS]);
+                for_each_mask(start..stop, |word, mask| words[word].0 |= mask);
+                if *words == [Word(u64::MAX); WORDS] {
                     self.fill(chunk..chunk + 1);
                 }
             }
@@ -71,14 +76,8 @@ impl Bitmap {
         }
     }
 
-    fn remove_mixed(&mut self, Range { start, end }: Range<u64>) {
-        while let Some(chunk) = self.mixed.next_key(start).filter(|&it| it < end) {
-            self.mixed.remove(chunk);
-        }
-    }
-
     fn fill(&mut self, Range { mut start, mut end }: Range<u64>) {
-        self.remove_mixed(start..end);
+        self.mixed.remove(start..end);
         while let Some((&other, &other_end)) = self.full.range(..=end).next_back()
             && other_end >= start
         {
@@ -92,12 +91,11 @@ impl Bitmap {
     pub fn remove(&mut self, Range { start, end }: Range<u64>) {
         while let Some(first) = self.next_set(start).filter(|&first| first < end) {
             let chunk = first / CHUNK;
-            if self.mixed.get(chunk).is_some() {
-                let words = self.mixed.get_or_default(chunk);
+            if let Some(words) = self.mixed.get_mut(chunk) {
                 let stop = end.min((chunk + 1) * CHUNK);
-                for_each_mask(first..stop, |word, mask| words[word] &= !mask);
-                if *words == [0; WORDS] {
-                    self.mixed.remove(chunk);
+                for_each_mask(first..stop, |word, mask| words[word].0 &= !mask);
+                if *words == [Word(0); WORDS] {
+                    self.mixed.remove(chunk..chunk + 1);
                 }
             } else if let Some((&from, &to)) = self.full.range(..=chunk).next_back() {
                 self.full.remove(&from);
@@ -111,10 +109,9 @@ impl Bitmap {
     #[must_use]
     pub fn last_before(&self, end: u64) -> Option<u64> {
         let chunks = ..end.div_ceil(CHUNK);
-        let before = |&chunk: &u64| self.mixed.key_before(chunk);
-        let mixed = successors(before(&chunks.end), before).find_map(|chunk| {
-            let words = self.mixed.get(chunk)?;
-            let is_set = |at: &u64| words[(at % CHUNK / 64) as usize] >> (at % 64) & 1 == 1;
+        let mut below = self.mixed.range(0..chunks.end).rev();
+        let mixed = below.find_map(|(chunk, words)| {
+            let is_set = |at: &u64| words[(at % CHUNK / 64) as usize].0 >> (at % 64) & 1 == 1;
             (chunk * CHUNK..end.min((chunk + 1) * CHUNK)).rfind(is_set)
         });
         let full = self.full.range(chunks).next_back();
@@ -134,9 +131,11 @@ impl Bitmap {
         while let Some(first) = self.full.first_entry().filter(|it| *it.get() <= chunk) {
             first.remove();
         }
-        self.remove_mixed(0..chunk);
+        if self.mixed.first_from(0).is_some_and(|it| it.0 < chunk) {
+            self.mixed.remove(0..chunk);
+        }
         if self.next_set(ordinal).is_none() {
-            self.mixed.remove(chunk);
+            self.mixed.remove(chunk..chunk + 1);
         }
     }
 
@@ -147,12 +146,12 @@ impl Bitmap {
         if self.full_end(chunk).is_some() {
             return Some(from);
         }
-        let find_in = |chunk| find(chunk, self.mixed.get(chunk)?, from, 0);
-        if let Some(found) = find_in(chunk) {
-            return Some(found);
-        }
-        let mixed = self.mixed.next_key(chunk + 1).and_then(find_in);
-        let full = self.full.range(chunk..).next().map(|(at, _)| at * CHUNK);
+        let find_from = |chunk| {
+            let (chunk, words) = self.mixed.first_from(chunk)?;
+            Some(find(chunk, words, from, 0))
+        };
+        let mixed = find_from(chunk).and_then(|it| it.or_else(|| find_from(chunk + 1)?));
+        let full = self.full.first_from(&chunk).map(|(at, _)| at * CHUNK);
         mixed.into_iter().chain(full).min()
     }
 
@@ -179,12 +178,12 @@ impl Bitmap {
 }
 
 /// Returns the first ordinal from `from` on whose bit in a chunk differs from that in `skipped`.
-fn find(chunk: u64, words: &[u64; WORDS], from: u64, skipped: u64) -> Option<u64> {
-    let bases = (chunk * CHUNK..).step_by(64);
-    words.iter().zip(bases).find_map(|(word, base)| {
-        let passed = from.saturating_sub(base).min(64) as u32;
-        let bits = (word ^ skipped) & u64::MAX.unbounded_shl(passed);
-        (bits != 0).then(|| base + u64::from(bits.trailing_zeros()))
+fn find(chunk: u64, words: &[Word; WORDS], from: u64, skipped: u64) -> Option<u64> {
+    let passed = from.saturating_sub(chunk * CHUNK);
+    let mut mask = u64::MAX << (passed % 64);
+    (passed / 64..WORDS as u64).find_map(|word| {
+        let bits = (words[word as usize].0 ^ skipped) & mem::replace(&mut mask, u64::MAX);
+        (bits != 0).then(|| chunk * CHUNK + word * 64 + u64::from(bits.trailing_zeros()))
     })
 }
 

@@ -13,7 +13,6 @@ pub(crate) mod missing;
 pub(crate) mod positions;
 pub(crate) mod reads;
 pub(crate) mod recovered;
-mod sparse;
 mod stored_tail;
 pub(crate) mod table;
 mod watermarked;

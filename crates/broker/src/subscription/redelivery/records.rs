@@ -149,7 +149,7 @@ impl Records {
 
     #[inline(never)]
     fn search(&self, ordinal: u64) -> Option<Record> {
-        Some(self.unpack(ordinal, self.packed.get(ordinal)?))
+        Some(self.unpack(ordinal, *self.packed.get(ordinal)?))
     }
 
     fn unpack(&self, ordinal: u64, packed: Packed) -> Record {

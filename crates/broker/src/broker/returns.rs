@@ -1,7 +1,13 @@
 //! The steps that return dead letters once they are read: append them to their source, and ack them.
 //!
-//! A returned letter is for one subscription, but it lies in a topic that all of them read. So the others ack it
-//! in the commit that appends it. It also names its subscription, because a seek erases those acks.
+//! A letter must never be lost on its way back. So the caller acks it in the dead-letter topic ([`Broker::ack_letters`])
+//! only after [`Broker::take_back`] has replied, which that does once the copy is synced or in a memory topic. A crash
+//! between the two leaves the letter in both places. For the same reason, a subscription that could lose or skip the
+//! copy takes none back.
+//!
+//! A returned letter is for one subscription, but it lies in a topic that all of them read. So the others that are durable
+//! or read a compacted view ack it as it is appended, in the same commit if they are stored. It also names its
+//! subscription, because a seek erases those acks.
 
 use pelton_storage::{Durability, Position};
 

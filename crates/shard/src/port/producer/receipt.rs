@@ -1,4 +1,13 @@
 //! The pages that hold a producer's receipts.
+//!
+//! A receipt is one atomic word, which the shard completes and any thread reads without a lock. The word counts
+//! only if it has the page's generation, and is pending otherwise, so a page is reused without clearing it. Whatever
+//! does not fit the word, such as a far position, is written before the word is released.
+//!
+//! A waiter registers its waker and then reads the word again, while the shard completes the word and then looks for
+//! wakers. Each has a fence between its two steps, so at least one sees the other. The only change that a reader makes
+//! to a word is to [excuse](ReceiptPage::excuse) it. That can race with a refusal, so both update the word atomically,
+//! and the later one reports the excuse.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};

@@ -42,6 +42,15 @@ impl Packed {
     }
 }
 
+/// Removes the keys `from..to` of a map that is mostly empty.
+pub(super) fn remove_range<K: Ord + Copy, V>(map: &mut OrderedMap<K, V>, from: K, to: K) {
+    while !map.is_empty()
+        && let Some((&key, _)) = map.range(from..to).next()
+    {
+        map.remove(&key);
+    }
+}
+
 /// Attempts by ordinal. An entry that waits for a retry takes 10 bytes.
 #[derive(Debug, Default)]
 pub(super) struct AttemptsMap {
@@ -63,7 +72,7 @@ impl AttemptsMap {
     #[inline]
     pub(super) fn remove(&mut self, ordinals: Range<u64>) {
         if self.packed.has_any_in(&ordinals) {
-            super::cursor::remove_range(&mut self.others, ordinals.start, ordinals.end);
+            remove_range(&mut self.others, ordinals.start, ordinals.end);
             self.packed.remove(ordinals);
         }
     }

@@ -9,7 +9,7 @@ use crate::format::ack_set::{Fragment, RecoveredSet, merged};
 use crate::format::attempts::Attempts;
 use crate::position::Position;
 use crate::topic::BatchSlot;
-use crate::topic::attempts::AttemptsMap;
+use crate::topic::attempts::{AttemptsMap, remove_range};
 use crate::topic::bitmap::Bitmap;
 use crate::topic::ledgers::LedgerList;
 use crate::topic::positions::Positions;
@@ -358,15 +358,6 @@ impl Cursor {
 
     pub(crate) fn attempts_bytes(&self) -> usize {
         self.attempts.bytes()
-    }
-}
-
-/// Removes the keys `from..to` of a map that is mostly empty.
-pub(super) fn remove_range<K: Ord + Copy, V>(map: &mut OrderedMap<K, V>, from: K, to: K) {
-    while !map.is_empty()
-        && let Some((&key, _)) = map.range(from..to).next()
-    {
-        map.remove(&key);
     }
 }
 

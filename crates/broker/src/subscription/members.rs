@@ -1,6 +1,5 @@
 //! The consumers of a subscription, and the type that the first of them has set.
 
-use super::pool::Pools;
 use crate::api::{AttemptLimit, OnDelay, Policy, Subscribe, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -71,9 +70,9 @@ impl Members {
         self.attached(cx).all(|it| it.is_handle())
     }
 
-    /// Returns whether every consumer is a pool without keys.
-    pub(super) fn are_plain_pools(&self, pools: &Pools) -> bool {
-        self.kind == SubscriptionKind::Shared && self.ports.len() == pools.len()
+    /// Returns whether every consumer is a pool without keys, given the number of its `pools`.
+    pub(super) fn are_plain_pools(&self, pools: usize) -> bool {
+        self.kind == SubscriptionKind::Shared && self.ports.len() == pools
     }
 
     /// Returns the least [`Consumer::entries_per_turn`], or 0 if there are too many consumers to check

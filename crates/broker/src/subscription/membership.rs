@@ -134,7 +134,7 @@ impl Subscription {
         }
         self.members.add(port, attempts);
         self.replay
-            .set_turns(self.members.are_plain_pools(&self.pools));
+            .set_turns(self.members.are_plain_pools(self.pools.len()));
         if self.release.is_behind() {
             self.release_redeliveries(cx.now.mono_ns, cx);
         }
@@ -179,7 +179,7 @@ impl Subscription {
             self.replay_left_behind(&cx.log);
         } else {
             self.replay
-                .set_turns(self.members.are_plain_pools(&self.pools));
+                .set_turns(self.members.are_plain_pools(self.pools.len()));
         }
         self.selector.remove(port, &mut cx.consumers[port]);
         self.per_entry.chunks.unpark_all(port, &mut self.replay);

@@ -4,59 +4,8 @@
 //! the shard raises as permits, acks and rate tokens come in. Because they only grow, a consumer
 //! that reads old values, or a mix of old and new ones, still stays within the limits.
 
-use crate::Filter;
 use crate::sync::{AtomicU64, Ordering, fence};
-
-/// A quantity in each of the units that limits use.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Amounts {
-    /// The number of entries.
-    pub entries: u64,
-    /// The number of their messages.
-    pub messages: u64,
-    /// Their stored size.
-    pub bytes: u64,
-}
-
-impl Amounts {
-    /// No limit in any unit.
-    pub const UNLIMITED: Amounts = Amounts {
-        entries: u64::MAX,
-        messages: u64::MAX,
-        bytes: u64::MAX,
-    };
-
-    /// Returns the cost of one entry.
-    #[inline(always)]
-    #[must_use]
-    pub fn of_entry(messages: u32, bytes: u32) -> Amounts {
-        Amounts {
-            entries: 1,
-            messages: messages.into(),
-            bytes: bytes.into(),
-        }
-    }
-
-    /// Combines the two quantities of each unit.
-    #[inline(always)]
-    #[must_use]
-    pub fn zip(self, other: Amounts, combine: impl Fn(u64, u64) -> u64) -> Amounts {
-        Amounts {
-            entries: combine(self.entries, other.entries),
-            messages: combine(self.messages, other.messages),
-            bytes: combine(self.bytes, other.bytes),
-        }
-    }
-
-    /// Returns whether it is at least `other` in every unit.
-    #[inline(always)]
-    #[must_use]
-    pub fn covers(self, other: Amounts) -> bool {
-        self.entries >= other.entries
-            && self.messages >= other.messages
-            && self.bytes >= other.bytes
-    }
-}
+use crate::{Amounts, Filter};
 
 /// The conditions of a lease that never change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use crate::bench::{Bench, Watch, close};
 use crate::error::LoadError;
 use crate::report::{Part, Report};
 use crate::runs;
-use crate::runs::session::Target;
+use crate::runs::session::on_target;
 use crate::scenario::{Options, Scenario};
 use crate::workload::spec::Workload;
 
@@ -49,22 +49,6 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
     let part = run(bench, &engine, seconds)?;
     close(bench, &engine)?;
     Ok((vec![part], 0))
-}
-
-/// Calls `run` with the server, or else with an engine for `groups` in the subdirectory `dir`.
-pub(crate) fn on_target<'a, T>(
-    bench: &mut Bench<'a>,
-    groups: &[Workload],
-    dir: &str,
-    run: impl FnOnce(&mut Bench<'a>, Target<'_>) -> Result<T, LoadError>,
-) -> Result<T, LoadError> {
-    let options = bench.options;
-    if let Some(server) = &options.server {
-        return run(bench, Target::Server(server));
-    }
-    let engine = bench.engine(groups, dir)?;
-    let result = run(bench, Target::Engine(&engine))?;
-    close(bench, &engine).map(|()| result)
 }
 
 #[cfg(test)]

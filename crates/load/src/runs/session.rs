@@ -3,7 +3,7 @@
 use pelton::threading::Clock;
 use pelton::{Durability, Engine, Topic};
 
-use crate::bench::{Bench, Meter};
+use crate::bench::{Bench, Meter, close};
 use crate::driver::checks::Checks;
 use crate::driver::content::Content;
 use crate::driver::embedded::Embedded;
@@ -30,6 +30,22 @@ const BEHIND_MAX: f64 = 0.05;
 pub(crate) enum Target<'e> {
     Engine(&'e Engine),
     Server(&'e Server),
+}
+
+/// Calls `run` with the server, or else with an engine for `groups` in the subdirectory `dir`.
+pub(crate) fn on_target<'a, T>(
+    bench: &mut Bench<'a>,
+    groups: &[Workload],
+    dir: &str,
+    run: impl FnOnce(&mut Bench<'a>, Target<'_>) -> Result<T, LoadError>,
+) -> Result<T, LoadError> {
+    let options = bench.options;
+    if let Some(server) = &options.server {
+        return run(bench, Target::Server(server));
+    }
+    let engine = bench.engine(groups, dir)?;
+    let result = run(bench, Target::Engine(&engine))?;
+    close(bench, &engine).map(|()| result)
 }
 
 pub(crate) struct Session<'e> {

@@ -6,8 +6,7 @@ use crate::bench::Bench;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::runs::cold;
-use crate::runs::runner::on_target;
-use crate::runs::session::{Session, Target};
+use crate::runs::session::{Session, Target, on_target};
 use crate::workload::spec::Workload;
 
 pub(super) fn run(bench: &mut Bench<'_>) -> Result<Vec<Part>, LoadError> {

@@ -9,8 +9,7 @@ pub use report::Sweep;
 
 use crate::bench::{Bench, Watch};
 use crate::error::LoadError;
-use crate::runs::runner::on_target;
-use crate::runs::session::Session;
+use crate::runs::session::{Session, on_target};
 use crate::scenario::Options;
 use crate::units;
 use pelton_measure::BusyThreads;

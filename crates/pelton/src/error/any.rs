@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::{ErrorKind, RecvError};
+use super::ErrorKind;
 
 /// The result of a call that fails with an [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -44,7 +44,8 @@ impl Error {
         self.0.kind
     }
 
-    /// Returns the error that this one was converted from, such as a [`RecvError`], if it is an `E`.
+    /// Returns the error that this one was converted from, such as a [`RecvError`](super::RecvError),
+    /// if it is an `E`.
     #[must_use]
     pub fn downcast_ref<E: std::error::Error + 'static>(&self) -> Option<&E> {
         self.0.original.as_deref()?.downcast_ref()
@@ -85,8 +86,8 @@ impl Error {
     }
 
     #[cold]
-    pub(crate) fn of_consumer(index: usize, error: RecvError) -> Error {
-        let mut error = Error::from(error);
+    pub(crate) fn of_consumer(index: usize, error: impl Into<Error>) -> Error {
+        let mut error = error.into();
         error.0.consumer_index = Some(index);
         error
     }

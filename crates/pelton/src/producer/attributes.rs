@@ -1,9 +1,20 @@
 //! The attributes of an entry, combined from its messages.
 
-use super::Output;
 use crate::Clock;
 use crate::message::Message;
-use crate::port::{Numbered, Outline, Overlap, PublishExtras, payload_offset, stored_hash};
+use crate::port::{
+    Numbered, Outline, OutputId, Overlap, PublishExtras, payload_offset, stored_hash,
+};
+
+/// An entry to forward.
+pub(crate) struct Output<'a> {
+    pub(crate) body: &'a [u8],
+    pub(crate) messages: u32,
+    pub(crate) key_hash: u32,
+    pub(crate) id: Option<OutputId>,
+    /// Its delivery time and its deadline, if it has one.
+    pub(crate) times: Option<&'a PublishExtras>,
+}
 
 #[derive(Default)]
 pub(super) struct EntryAttributes {

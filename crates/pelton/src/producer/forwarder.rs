@@ -9,7 +9,7 @@ use std::task::{Wake, Waker};
 
 use crossbeam_utils::atomic::AtomicCell;
 
-use super::attributes::EntryAttributes;
+use super::attributes::{EntryAttributes, Output};
 use super::{Producer, ProducerBuilder, Receipt};
 use crate::Durability;
 use crate::context::TopicContext;
@@ -17,7 +17,7 @@ use crate::error::{Action, Error, ErrorKind};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
-    Awaited, Outline, OutputId, ProducerId, ProducerState, PublishExtras, needs_sync_before_ack,
+    Awaited, Outline, ProducerId, ProducerState, PublishExtras, needs_sync_before_ack,
     payload_offset,
 };
 
@@ -129,16 +129,6 @@ impl Destination {
             }))),
         }
     }
-}
-
-/// An entry to forward.
-pub(crate) struct Output<'a> {
-    pub(crate) body: &'a [u8],
-    pub(crate) messages: u32,
-    pub(crate) key_hash: u32,
-    pub(crate) id: Option<OutputId>,
-    /// Its delivery time and its deadline, if it has one.
-    pub(crate) times: Option<&'a PublishExtras>,
 }
 
 /// The result of offering an output.

@@ -68,13 +68,15 @@ pub(super) fn record_written(topic: WrittenTopic) {
     }
 }
 
-/// Leaves a failed send to the job on this thread, which has read the error from its receipt.
-#[cold]
-pub(super) fn forget(receipt: &Receipt) {
-    update(|it| it.sent.retain(|it| !it.receipt.is_same(receipt)));
+impl Receipt {
+    /// Leaves a failed send to the job on this thread, which has read the error from this receipt.
+    #[cold]
+    pub(super) fn leave_to_job(&self) {
+        update(|it| it.sent.retain(|it| !it.receipt.is_same(self)));
+    }
 }
 
-/// Like [`forget`], for the sends of a producer whose flush has failed.
+/// Like [`Receipt::leave_to_job`], for the sends of a producer whose flush has failed.
 #[cold]
 pub(super) fn forget_flushed(producer: &Arc<ProducerSignal>) {
     let producer = Arc::as_ptr(producer).addr();

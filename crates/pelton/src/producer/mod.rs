@@ -54,10 +54,11 @@ use crate::unsynced::WrittenTopic;
 use crate::wait::{WaitPolicy, Waiter};
 use crate::{Clock, Durability};
 
+pub(crate) use attributes::Output;
 pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
 pub use claim::Claim;
 pub use forwarder::Forwarder;
-pub(crate) use forwarder::{Destination, Offered, Outlet, Output};
+pub(crate) use forwarder::{Destination, Offered, Outlet};
 pub(crate) use job_outputs::{Collected, JobOutputs};
 pub use pending_reply::PendingReply;
 pub use receipt::Receipt;

@@ -13,7 +13,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::appends::Appends;
-use super::job_outputs;
 use crate::Position;
 use crate::error::{FORKED, ReceiptError};
 use crate::job_sends;
@@ -351,7 +350,7 @@ impl Receipt {
                     move |it: &Watermark| seat.get_or_init(|| it.join()).register_for(waker, end)
                 });
                 let outcome = appends.outcome(position.entry, register)?;
-                let outcome = outcome.inspect_err(|_| job_outputs::forget(self));
+                let outcome = outcome.inspect_err(|_| self.leave_to_job());
                 return Some(outcome.map(|()| *position));
             }
             Outcome::Paged { page, index, wait } => (page, *index, wait),
@@ -368,7 +367,7 @@ impl Receipt {
             page.producer.unseen.see(sequence + 1);
         }
         Some(outcome(state, &page.producer)?.map_err(|error| {
-            job_outputs::forget(self);
+            self.leave_to_job();
             blame_fork(error, *wait)
         }))
     }

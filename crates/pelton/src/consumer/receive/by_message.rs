@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use super::Next;
 use super::round_robin::IfEmpty;
-use super::take::Next;
 use crate::consumer::deliveries::held::Held;
 use crate::consumer::deliveries::messages::{MessageStream, Received, Sealed, iterate, to_item};
 use crate::consumer::deliveries::tally::Tally;

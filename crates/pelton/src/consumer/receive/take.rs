@@ -11,29 +11,16 @@
 //! A receive has two steps: [`Consumer::next`] finds out what is next, and a `take` method removes
 //! it. An entry from a Pulsar client is decoded in between, and waits in the [`Converter`].
 
+use super::Next;
 use super::convert::Converter;
 use super::screen::Screen;
-use super::window::Window;
+use super::window::count_received;
 use crate::consumer::deliveries::held::Held;
 use crate::consumer::{Consumer, Delivery};
-use crate::port::{AckSet, ConsumerHandle, Encoding, Popped, Received, Run};
-use crate::shards::Shards;
+use crate::port::{AckSet, Encoding, Popped, Received, Run};
 
 /// How many entries ahead a receive starts loading, to hide the transfer from the producer's core.
 pub(in crate::consumer) const PREFETCH_ENTRIES: u32 = 8;
-
-/// Where the next entry is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::consumer) enum Next {
-    /// In the current run, in the library's format.
-    Run,
-    /// In the converter, which has decoded it.
-    Converted,
-    /// In either place, but it has to be taken on the [slow path](super::screen).
-    Screened,
-    /// There is an entry that cannot be decoded.
-    Failure,
-}
 
 impl Consumer {
     pub(in crate::consumer) fn has_entry(&mut self) -> bool {
@@ -310,18 +297,5 @@ impl Consumer {
         self.screen = Screen::default();
         let permits = self.window.reset(self.handle.resets());
         self.handle.grant(permits);
-    }
-}
-
-/// Records that the application has received `messages`, and refills the window if that is due.
-#[inline(always)]
-pub(in crate::consumer) fn count_received(
-    handle: &mut ConsumerHandle<Shards>,
-    window: &mut Window,
-    messages: u32,
-) {
-    handle.received(messages);
-    if let Some(permits) = window.receive(messages) {
-        handle.grant(permits);
     }
 }

@@ -1,6 +1,8 @@
 //! Decides when a consumer grants permits, and how many.
 
 use crate::error::{Error, ErrorKind};
+use crate::port::ConsumerHandle;
+use crate::shards::Shards;
 
 /// A consumer's receive window. Seeks are identified by their number.
 #[derive(Debug)]
@@ -94,6 +96,19 @@ fn beyond_window(asked: u32, outstanding: i64, window: u32) -> Error {
         ErrorKind::Invalid,
         format!("granting {asked} messages failed: {why}"),
     )
+}
+
+/// Records that the application has received `messages`, and refills the window if that is due.
+#[inline(always)]
+pub(in crate::consumer) fn count_received(
+    handle: &mut ConsumerHandle<Shards>,
+    window: &mut Window,
+    messages: u32,
+) {
+    handle.received(messages);
+    if let Some(permits) = window.receive(messages) {
+        handle.grant(permits);
+    }
 }
 
 #[cfg(test)]

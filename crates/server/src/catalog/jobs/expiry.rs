@@ -5,7 +5,7 @@
 use pelton_shard::log;
 
 use super::pause::BATCH_TOPICS;
-use super::peer::Query;
+use super::query::Query;
 use super::queue::Reach;
 use crate::catalog::Worker;
 use crate::catalog::topics::intents::Intent;

@@ -12,7 +12,8 @@ use pelton_shard::broker::SkipTo;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::peer::{Query, Step};
+use super::peer::Step;
+use super::query::Query;
 use super::queue::Reach;
 use crate::call::Call;
 use crate::catalog::Worker;

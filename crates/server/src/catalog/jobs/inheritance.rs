@@ -3,7 +3,7 @@
 use pelton_shard::broker::SubscriptionSettings;
 use pelton_shard::partition::Inherited;
 
-use super::peer::Query;
+use super::query::Query;
 use crate::catalog::Worker;
 use crate::catalog::topics::intents::Siblings;
 use crate::error::Refusal;

@@ -10,7 +10,7 @@ use pelton_shard::partition::Inherited;
 use pelton_wire::ServerError;
 use serde_json::Value;
 
-use super::peer::Query;
+use super::query::Query;
 use super::queue::Reach;
 use crate::catalog::policies::auto_creation::AutoCreation;
 use crate::catalog::policies::is_dead_letter_target;

@@ -14,6 +14,7 @@ pub(super) mod namespaces;
 pub(super) mod pause;
 mod peer;
 mod properties;
+mod query;
 pub(super) mod queue;
 pub(super) mod reservations;
 mod schemas;

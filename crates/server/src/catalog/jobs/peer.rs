@@ -10,6 +10,7 @@ use pelton_shard::{ReplyFrom, log};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::query::Query;
 use super::queue::Reach;
 use crate::catalog::placement::{Fence, Spread};
 use crate::catalog::policies::Values;
@@ -30,28 +31,6 @@ pub(crate) struct Step {
     pub(in crate::catalog) intent: Intent,
     /// The subscriptions of new partitions.
     pub(in crate::catalog) subscriptions: BTreeSet<String>,
-}
-
-/// A question about the partitions that a shard holds. Each answer is a list.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Query {
-    /// The durable subscriptions of each partition below this number.
-    Subscriptions(u32),
-    /// The settings of subscriptions that all have in common.
-    SubscriptionSettings,
-    /// The reasons for which their limits forbid a new subscription of this name.
-    SubscriptionRefusals(String),
-    /// Whether this partition, or with `None` any, has a producer or has had a message.
-    IsWritten(Option<i32>),
-    /// Whether each is due for deletion.
-    IsInactive,
-    /// Fails if a client is attached behind the fence.
-    CheckUnused,
-    /// The targets of a skip to a publish time, or to the end.
-    PlanSkip {
-        subscriptions: Vec<String>,
-        unix_ms: Option<u64>,
-    },
 }
 
 enum Progress {

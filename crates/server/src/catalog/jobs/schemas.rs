@@ -2,7 +2,7 @@
 
 use pelton_wire::ServerError;
 
-use super::peer::Query;
+use super::query::Query;
 use crate::catalog::Worker;
 use crate::catalog::compatibility::{STRATEGY_POLICY, Strategy};
 use crate::catalog::topics::schemas::{Origin, StoredSchema, Verdict};

@@ -1,8 +1,10 @@
 //! What the model knows of an entry.
 
+use pelton_broker::Numbered;
 use pelton_broker::storage::IdHash;
 
-use super::rules::admission::Ids;
+/// A producer's name and the sequence ids of one of its entries.
+pub(super) type Ids = (&'static str, Numbered);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Entry {

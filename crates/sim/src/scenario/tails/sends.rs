@@ -9,8 +9,7 @@ use pelton_broker::{
     OpenProducer, Outcome, ProducerId, Publish, Receipts, Refusal, Reply, Request, producer_number,
 };
 
-use super::entry::Entry;
-use super::rules::admission::Ids;
+use super::entry::{Entry, Ids};
 use super::waits::Pending;
 use super::{NAMES, PRODUCERS, World};
 use crate::check::{Check, Violation, ensure, violation};

@@ -2,16 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pelton_broker::IdWindow;
 use pelton_broker::storage::IdHash;
-use pelton_broker::{IdWindow, Numbered};
 
-use super::Entry;
+use super::super::entry::{Entry, Ids};
 use super::{Model, Sub};
 use crate::check::{Check, Violation, ensure};
 use crate::model::dedup::{Novelty, novelty};
-
-/// A producer's name and the sequence ids of one of its entries.
-pub(in super::super) type Ids = (&'static str, Numbered);
 
 #[derive(Debug, Default)]
 pub(in super::super) struct Sequences {

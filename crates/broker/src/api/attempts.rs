@@ -1,6 +1,6 @@
 //! Which limit on attempts applies to a consumer.
 
-use super::{Policy, Subscribe};
+use super::Policy;
 
 /// Where a consumer's limit on attempts comes from. It is not stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,17 +42,6 @@ impl Limits {
 }
 
 impl AttemptLimit {
-    /// A topic's limit is usually meant for its jobs. It must not make an ordered subscription of the
-    /// same topic pass over a message.
-    pub(crate) fn of(request: &Subscribe) -> AttemptLimit {
-        let delays = &request.delays;
-        let has_opted_in = delays.redelivery.is_some() || delays.ack_timeout_ms > 0;
-        match request.attempts {
-            AttemptLimit::Policy if request.kind.is_single() && !has_opted_in => Self::Unlimited,
-            limit => limit,
-        }
-    }
-
     /// Returns whether there is a limit even if the policy has none.
     pub(crate) fn is_named(self) -> bool {
         matches!(self, Self::PolicyOr(_) | Self::Own(_))

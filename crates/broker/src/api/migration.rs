@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_storage::{CopyStart, CopyState, Durability, EntryBuf, TopicKey, TopicSlot};
+use pelton_storage::{CopyStart, CopyState, Durability, EntryBuf};
 
 use super::TopicRecord;
 
@@ -48,13 +48,6 @@ impl CopyHead {
     pub fn pack_bytes(&self) -> u64 {
         self.start.pack_bytes()
     }
-}
-
-/// A topic in the log of a shard that does not own it yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CopyId {
-    pub(crate) slot: TopicSlot,
-    pub(crate) key: TopicKey,
 }
 
 /// The metadata and cursors that complete a copy.

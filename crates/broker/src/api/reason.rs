@@ -6,7 +6,7 @@ use pelton_flow::{ScopeKind, Unit};
 use pelton_storage::Position;
 use serde::{Serialize, Serializer};
 
-use super::{ConsumerId, Obstacle, SubscriptionKind};
+use super::{ConsumerId, Now, Obstacle, SubscriptionKind};
 
 /// Why a subscription, or one of its consumers, is stalled.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -1044,5 +1044,16 @@ fn name_of(unit: Unit) -> &'static str {
     match unit {
         Unit::Messages => "messages",
         Unit::Bytes => "bytes",
+    }
+}
+
+impl Now {
+    /// Returns a reason that has applied since `mono_ns`.
+    pub(crate) fn reason(self, mono_ns: u64, why: Why) -> Reason {
+        Reason {
+            since_unix_ms: self.wall_ms_at(mono_ns),
+            consumer: None,
+            why,
+        }
     }
 }

@@ -3,7 +3,7 @@
 use pelton_flow::{Question, Received};
 use pelton_storage::Position;
 
-use super::{Delay, SlowJob, SubmittedWrite};
+use super::{Delay, DeliveryId, SlowJob, SubmittedWrite};
 
 /// A consumer's ack or nack, in the data lane and in the core alike. The rare, large kinds are boxed,
 /// so that a lane item stays small.
@@ -68,16 +68,6 @@ pub enum Settlement {
         /// The action.
         op: DeliveryOp,
     },
-}
-
-/// Identifies one delivery of an entry to a consumer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeliveryId {
-    /// The entry, or the last chunk of a message.
-    pub ordinal: u64,
-    /// The low bits of the number of messages that the consumer has been given, up to and including
-    /// this entry.
-    pub number: u32,
 }
 
 impl DeliveryId {

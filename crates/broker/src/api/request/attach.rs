@@ -3,9 +3,12 @@
 use pelton_flow::Account;
 use pelton_storage::Encoding;
 
-use super::{InitialPosition, RequestError, SubscriptionProperties};
+use super::{
+    InitialPosition, RequestError, SubscribeLimits, SubscriptionKind, SubscriptionProperties,
+};
 use crate::api::{
-    ADMIN_READER_PREFIX, Backoff, COMPACTION_SUBSCRIPTION, KeepNewest, Resource, TopicId,
+    ADMIN_READER_PREFIX, AttemptLimit, Backoff, COMPACTION_SUBSCRIPTION, KeepNewest, Resource,
+    TopicId,
 };
 use crate::keys::KeyRange;
 
@@ -128,7 +131,7 @@ pub struct Subscribe {
     /// How it delays entries.
     pub delays: Delays,
     /// How often an entry may fail with this consumer.
-    pub attempts: crate::AttemptLimit,
+    pub attempts: AttemptLimit,
     /// Replaces the subscription's limit. Must match it if consumers are attached.
     pub keep_newest: Option<KeepNewest>,
     /// Whether the consumer runs in the engine's process, so that an entry can crash both. Its nacks
@@ -152,6 +155,19 @@ pub struct Subscribe {
     pub token: u64,
     /// The port slot assigned by the shard.
     pub slot: u32,
+}
+
+impl AttemptLimit {
+    /// A topic's limit is usually meant for its jobs. It must not make an ordered subscription of the
+    /// same topic pass over a message.
+    pub(crate) fn of(request: &Subscribe) -> AttemptLimit {
+        let delays = &request.delays;
+        let has_opted_in = delays.redelivery.is_some() || delays.ack_timeout_ms > 0;
+        match request.attempts {
+            AttemptLimit::Policy if request.kind.is_single() && !has_opted_in => Self::Unlimited,
+            limit => limit,
+        }
+    }
 }
 
 impl Subscribe {
@@ -183,7 +199,7 @@ impl Subscribe {
             failover_rank: None,
             key_shared: KeyShared::default(),
             delays: Delays::default(),
-            attempts: crate::AttemptLimit::Policy,
+            attempts: AttemptLimit::Policy,
             keep_newest: None,
             is_embedded: false,
             read_compacted: false,
@@ -208,18 +224,6 @@ pub enum OnGap {
     /// [`Effect::Gap`](crate::Effect::Gap), and dispatch waits for a
     /// [`Settlement::PassGap`](crate::Settlement::PassGap).
     Stop,
-}
-
-/// The limits of a topic that apply to one request. They come with the request because they bind only
-/// the server's clients. The default has none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SubscribeLimits {
-    /// The most consumers of the topic, or 0 for no limit.
-    pub consumers: u32,
-    /// The most subscriptions of the topic, or 0 for no limit.
-    pub subscriptions: u32,
-    /// Whether the subscription must exist already.
-    pub must_exist: bool,
 }
 
 impl SubscribeLimits {
@@ -306,31 +310,5 @@ impl KeyShared {
     pub fn is_ordered(&self, kind: SubscriptionKind) -> bool {
         kind.is_single()
             || (kind == SubscriptionKind::KeyShared && !self.allow_out_of_order_delivery)
-    }
-}
-
-/// How the consumers of a subscription share its entries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
-pub enum SubscriptionKind {
-    /// One consumer receives all entries in order.
-    #[default]
-    Exclusive,
-    /// One active consumer receives all entries in order. The others are on standby.
-    Failover,
-    /// Any number of consumers, round robin among those with permits.
-    Shared,
-    /// Any number of consumers; entries of one key go to one of them, in order.
-    #[serde(rename = "Key_Shared")]
-    KeyShared,
-}
-
-impl SubscriptionKind {
-    /// Returns whether one consumer at a time receives all entries in order.
-    #[must_use]
-    pub fn is_single(self) -> bool {
-        matches!(
-            self,
-            SubscriptionKind::Exclusive | SubscriptionKind::Failover
-        )
     }
 }

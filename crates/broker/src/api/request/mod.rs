@@ -11,7 +11,9 @@ mod named;
 mod position;
 mod reply;
 mod shard;
+mod subscribe_limits;
 mod subscription;
+mod subscription_kind;
 mod topic;
 
 use std::collections::BTreeSet;
@@ -26,7 +28,9 @@ pub use named::*;
 pub use position::*;
 pub use reply::*;
 pub use shard::*;
+pub use subscribe_limits::*;
 pub use subscription::*;
+pub use subscription_kind::*;
 pub use topic::*;
 
 use super::{ConsumerId, ProducerId, TopicId};

@@ -13,7 +13,7 @@ use super::Cursor;
 use super::window::{State, Window};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
-use crate::subscription::redelivery::Redeliveries;
+use crate::subscription::redelivery::history::Redeliveries;
 
 /// The most delayed entries that one search for the oldest entry passes.
 const PASSED_MAX: u64 = 10_000;

@@ -16,7 +16,7 @@
 //! [`take_back`](super::Subscription::take_back).
 
 mod numbers;
-mod take_back;
+pub(super) mod take_back;
 
 use std::ops::Range;
 

@@ -8,7 +8,7 @@ use crate::api::Interruption;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::cursor::window::State;
-use crate::subscription::pool::Unstarted;
+use crate::subscription::pool::charges::Unstarted;
 use crate::subscription::{Return, Subscription};
 
 /// Every ordinal.

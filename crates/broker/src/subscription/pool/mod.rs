@@ -10,7 +10,7 @@
 //! [`Pool`] has the state of one pool. This file connects it to the other parts of the subscription.
 
 mod assembly;
-mod charges;
+pub(super) mod charges;
 mod hang;
 mod keyless;
 mod queue;
@@ -23,6 +23,7 @@ use std::ops::Range;
 use pelton_flow::{Allowance, Limits, Refund};
 use pelton_metrics::Warning;
 
+use self::charges::Unstarted;
 use self::queue::Amount;
 use self::state::Pool;
 use super::wakeup::Wakeup;
@@ -32,8 +33,6 @@ use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::selector::Selector;
 use crate::warning::Warner;
-
-pub(super) use charges::Unstarted;
 
 /// Tokens are spent when an entry is offered, so workers that have paused could start all offers at once.
 /// Under a rate limit, only this long a stretch of the rate is therefore on offer.

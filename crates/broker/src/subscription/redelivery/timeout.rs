@@ -11,7 +11,7 @@ use crate::ids::Port;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::deliveries::{ALL, Exit, stalls_at_ns};
-use crate::subscription::pool::Unstarted;
+use crate::subscription::pool::charges::Unstarted;
 use crate::warning::Warner;
 
 /// The most entries that time out in one turn.

@@ -24,7 +24,7 @@ use crate::keys::{KeyId, Line, Offered, Turn};
 use crate::selector::KeyedPool;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
-use crate::subscription::deliveries::{ALL, Exit};
+use crate::subscription::deliveries::take_back::{ALL, Exit};
 use crate::subscription::redelivery::timing::Timing;
 
 /// The most keys of a pool for which a pass starts or checks a read.

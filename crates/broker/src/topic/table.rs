@@ -9,7 +9,7 @@ use pelton_storage::{Durability, Log, TailSize, TopicKey, TopicSlot};
 use super::Topic;
 use super::backlog::retention::Trimmer;
 use super::backlog::sweeper::Sweeper;
-use super::shares::Shares;
+use super::shares::state::Shares;
 use crate::api::{Options, Paged, Policy, RequestError, Resource, SendFallback, TopicId};
 use crate::context::Ctx;
 use crate::ids::IdMap;

@@ -14,6 +14,7 @@
 //! [overdraft](pelton_storage::Shortage::overdraft), which lies inside the shard's memory limit.
 
 mod lossy;
+pub(super) mod state;
 mod views;
 
 use pelton_metrics::Warning;
@@ -24,7 +25,6 @@ use super::{Room, Topic, Topics};
 use crate::api::{Chunk, TopicId};
 use crate::context::Ctx;
 use crate::subscription::{Subscription, Subscriptions};
-use crate::warning::Warner;
 
 /// The admission decision for an entry that the log has refused for lack of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,15 +56,6 @@ impl Origin {
     pub(super) fn is_follow_up(self) -> bool {
         matches!(self, Origin::FollowUp | Origin::Cycle)
     }
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Shares {
-    /// What was left of the lossy share at the last census, less what feeds have overdrawn since. It spares
-    /// most of their entries a census, which visits every feed.
-    lossy_room: u64,
-    newest_dropped: Warner,
-    view_full: Warner,
 }
 
 /// The backlog's memory by kind, in bytes. What is dropped already and only awaits the next trim is left out.

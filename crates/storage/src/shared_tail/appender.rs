@@ -12,7 +12,6 @@ use crate::cache::buffer::EntryBuf;
 use crate::cache::record::{PlainEntry, RECORD_OVERHEAD_MAX, label_of, set_first};
 use crate::entry::IdHash;
 use crate::position::Position;
-use crate::shared_tail::spool::Spooler;
 
 /// The bit of [`Appender::sleepers`] that makes a [guest](super::guests) shelve its place after an append. An
 /// append checks those bits anyway, so other appenders pay nothing for this.
@@ -154,15 +153,15 @@ impl Appender {
         self.sleepers = self.sleepers & !HOLD | if holds { HOLD } else { 0 };
     }
 
-    /// [Undertakes](Spooler::undertake) the sender's `own` entries, the last of which it has just appended with its
-    /// wake-ups held. Returns whether the shard has to be notified before they are written.
+    /// Follows an attempt to [undertake](super::spool::Spooler::undertake) the sender's `own` entries, the last of which it has
+    /// just appended with its wake-ups held. Returns whether the shard has to be notified before they are written.
     ///
     /// Whoever takes the shard's bit from a cell has to get the entry written. With an undertaking that is done,
     /// and the bit moves on to the next cell. So a sender that is stuck in its write delays no later entry.
     #[inline]
     #[must_use]
-    pub fn undertake(&mut self, spooler: &Spooler, own: Range<u64>) -> bool {
-        let (last, is_undertaken) = (own.end - 1, spooler.undertake(own));
+    pub fn after_undertaking(&mut self, own: &Range<u64>, is_undertaken: bool) -> bool {
+        let last = own.end - 1;
         let has_duty = self.sleepers & SHARD != 0;
         self.sleepers &= !SHARD;
         let pass_on = |buffer: &EntryBuf| {

@@ -253,7 +253,9 @@ impl World {
             },
             Stage::Allowed => {
                 if let Some(appender) = &mut write.appender {
-                    self.producers[write.producer].has_appended |= appender.undertake(spooler, own);
+                    let is_undertaken = spooler.undertake(own.clone());
+                    self.producers[write.producer].has_appended |=
+                        appender.after_undertaking(&own, is_undertaken);
                 } else {
                     tail.note_wait(own.end);
                     spooler.undertake(own);

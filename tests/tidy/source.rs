@@ -166,9 +166,11 @@ fn impure(text: &str) -> impl Iterator<Item = (usize, String)> {
 
 /// Strips the trailing unit test module, but not individual `#[cfg(test)]` items.
 pub(crate) fn without_tests(code: &str) -> &str {
-    let tests = code.match_indices("#[cfg(test)]\nmod ").find(|(at, _)| {
-        let line = code[*at..].lines().nth(1).unwrap_or_default();
-        line.contains('{')
+    let tests = code.match_indices("#[cfg(").find(|(at, start)| {
+        let mut lines = code[at + start.len()..].lines();
+        let is_test =
+            (lines.next()).is_some_and(|it| it == "test)]" || it.starts_with("all(test,"));
+        is_test && (lines.next()).is_some_and(|it| it.starts_with("mod ") && it.contains('{'))
     });
     tests.map_or(code, |(at, _)| &code[..at])
 }

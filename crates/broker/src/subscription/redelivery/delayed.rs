@@ -111,18 +111,12 @@ impl Subscription {
         if self.selector.keyed_pool().is_some() {
             return;
         }
-        // Entries that wait for their keys must not hold up the others.
-        let waiting = match self.selector {
-            Selector::KeyShared(_) => self.members.look_ahead(&self.policy),
-            _ => 0,
-        };
         let mut work = 0;
         while let Some((start, until_ms)) = self
             .delayed
             .next_due_group(cx.now.wall_ms, self.members.parks_delayed(&self.policy))
             && work < RELEASE_WORK_MAX
-            && !self.backpressure.has_memory_hold()
-            && self.replay.entries().saturating_sub(waiting) <= cx.tracking.queued_max()
+            && self.may_release(cx)
         {
             let may_read = self.replay.entries() < READ_AHEAD_ENTRIES
                 || self.replay.next_for(&self.selector).is_none();
@@ -133,6 +127,16 @@ impl Subscription {
             self.schedule(cx);
         }
         self.delayed.arm_timer(self.info.id, &mut cx.scheduler);
+    }
+
+    fn may_release(&self, cx: &Ctx) -> bool {
+        // Entries that wait for their keys must not hold up the others.
+        let waiting = match self.selector {
+            Selector::KeyShared(_) => self.members.look_ahead(&self.policy),
+            _ => 0,
+        };
+        !self.backpressure.has_memory_hold()
+            && self.replay.entries().saturating_sub(waiting) <= cx.tracking.queued_max()
     }
 
     /// Releases a group's entries that are due by `until_ms`. Returns how many it has examined, or `None`

@@ -25,6 +25,7 @@ use crate::api::{Reason, SubscriptionKind, SuspectJob, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
+use crate::keys::narrow_hash;
 use crate::selector::Selector;
 use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
@@ -316,7 +317,7 @@ impl Subscription {
                 Step::Excluded => {
                     // If the other chunks of the suspect on trial must follow this entry, each would wait for the
                     // other. That suspect has not started, so its trial is called off.
-                    let hash = |it| cx.log.key_hash(self.slot(), it).map(|it| it as u16);
+                    let hash = |it| cx.log.key_hash(self.slot(), it).map(narrow_hash);
                     let is_held_up = |&suspect: &u64| {
                         self.per_entry.chunks.is_incomplete(suspect)
                             && match self.members.kind() {

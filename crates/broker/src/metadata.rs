@@ -62,7 +62,7 @@ pub(crate) enum Change {
     /// Gives a producer exclusive access in this epoch.
     ExclusiveProducer(Box<OpenProducer>, u64),
     /// Creates the letters' topic and initial subscription, each if there is a key for it. Then gives the
-    /// topic to their claimant, and appends them.
+    /// topic to their required owner, and appends them.
     DeadLetterTarget {
         /// The key and the creation time.
         topic: Option<(TopicKey, u64)>,

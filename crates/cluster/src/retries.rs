@@ -28,8 +28,8 @@ pub(crate) enum Request {
     Trim(u32),
     /// Moving the logs out of a full JetStream.
     Spill,
-    /// Filling the reserve.
-    Reserve,
+    /// Filling the ballast.
+    Ballast,
     /// To the bucket of the leases or that of the catalog.
     Bucket,
 }
@@ -45,7 +45,7 @@ impl Request {
             Request::Append(_) => "an append to a log in NATS",
             Request::Trim(_) => "a trim of a log",
             Request::Spill => "a move of a log to the object store",
-            Request::Reserve => "a write to the reserve in NATS",
+            Request::Ballast => "a write to the ballast in NATS",
             Request::Bucket => "a request for the leases or the catalog in NATS",
         }
     }

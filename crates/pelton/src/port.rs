@@ -9,13 +9,14 @@ pub(crate) use pelton_shard::broker::storage::{
     SHARED_BODY_BYTES_MAX, SharedTail, Spooler, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, Address, AtomicWrite, AttemptLimit, COMPACTION_SUBSCRIPTION, Claim, ConsumerId,
-    ConsumerOp, Delay, Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption,
-    JobEnd, JobOrigin, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool,
+    AckSet, Address, AtomicWrite, AttemptLimit, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerOp,
+    Delay, Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobEnd,
+    JobOrigin, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool,
     Numbered, Offer, OfferPart, Offered, OnDelay, OnGap, OpenProducer, OpenedProducer, OutputId,
     Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, SeekKind, ShardOp, SlowJob,
-    StopOn, SubmittedWrite, Subscribe, SubscriptionOp, TopicId, TopicOp, UnseenFailures,
-    WriteOutcome, WriteSend, WriterState, earlier, needs_sync_before_ack, producer_number,
+    StopOn, SubmittedWrite, Subscribe, SubscriptionOp, TakeOutcome, TopicId, TopicOp,
+    UnseenFailures, WriteOutcome, WriteSend, WriterState, earlier, needs_sync_before_ack,
+    producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, CallReply, Called,

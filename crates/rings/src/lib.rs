@@ -106,7 +106,7 @@ pub use id_marks::{IdMarks, Mark};
 pub use idle::{IdleSet, Seat};
 pub use lane_credit::{Lane, LaneCredit};
 pub use loan::{Lender, Loan};
-pub use offers::{Claim, OFFER_ITEMS_MAX, OfferReader, OfferWriter, Offered, Place, offers};
+pub use offers::{OFFER_ITEMS_MAX, OfferReader, OfferWriter, Offered, Place, TakeOutcome, offers};
 pub use once_box::OnceBox;
 pub use page_buf::PageBuf;
 pub use positions::{Depot, Growth};

@@ -65,7 +65,7 @@ pub struct Offered<T> {
 /// The result of [`OfferReader::take`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Claim {
+pub enum TakeOutcome {
     /// Another reader has the item, or the writer has withdrawn it.
     Lost,
     /// The item belongs to the caller.
@@ -217,7 +217,7 @@ impl<T> OfferWriter<T> {
         Place(cursor)
     }
 
-    /// Makes the take of one item [`Claim::Watched`]. Returns `false` if it has been taken already.
+    /// Makes the take of one item [`TakeOutcome::Watched`]. Returns `false` if it has been taken already.
     #[must_use]
     pub fn watch(&mut self, place: Place) -> bool {
         self.shared.watched.store(place.0, Ordering::Relaxed);
@@ -293,16 +293,16 @@ impl<T: Clone> OfferReader<T> {
 
     /// Takes the item that [`OfferReader::next_in`] has returned.
     #[inline(always)]
-    pub fn take(&self, offer: &Offered<T>, index: u32) -> Claim {
+    pub fn take(&self, offer: &Offered<T>, index: u32) -> TakeOutcome {
         let place = Place::new(offer.sequence, index);
         let next = match index.wrapping_add(1) {
             next if next < offer.items => Place::new(offer.sequence, next),
             _ => Place::new(offer.sequence.wrapping_add(1), 0),
         };
         match self.advance(place, next) {
-            false => Claim::Lost,
-            true if self.0.watched.load(Ordering::Relaxed) == place.0 => Claim::Watched,
-            true => Claim::Won,
+            false => TakeOutcome::Lost,
+            true if self.0.watched.load(Ordering::Relaxed) == place.0 => TakeOutcome::Watched,
+            true => TakeOutcome::Won,
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) enum Call {
     Topics,
     /// Returns the number of topics and partitions that the shard holds in a namespace.
     CountTopics { namespace: String },
-    /// Returns nothing, or 0 if the topic has another owner than the letter's claimant.
+    /// Returns nothing, or 0 if the topic has another owner than the letter's required owner.
     Letter(RemoteLetter),
     /// Runs the part of an admin request for the dead letters in one topic. An error has an HTTP status.
     Letters {
@@ -194,7 +194,7 @@ pub(crate) fn decode<T: DeserializeOwned>(answer: Result<Vec<u8>, String>) -> Re
 pub(crate) struct RemoteLetter {
     topic: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    claimant: Option<LetterSource>,
+    required_owner: Option<LetterSource>,
     /// An index into [`DURABILITIES`].
     durability: usize,
     initial_subscription: String,
@@ -253,7 +253,7 @@ impl From<Letters> for RemoteLetter {
         RemoteLetter {
             content: letters.all.swap_remove(0).into(),
             topic: letters.topic,
-            claimant: letters.claimant,
+            required_owner: letters.required_owner,
             durability: DURABILITIES
                 .iter()
                 .take_while(|it| **it != letters.durability)
@@ -271,7 +271,7 @@ impl RemoteLetter {
     pub(crate) fn decode(self) -> Option<Letters> {
         Some(Letters {
             topic: self.topic,
-            claimant: self.claimant,
+            required_owner: self.required_owner,
             durability: *DURABILITIES.get(self.durability)?,
             initial_subscription: self.initial_subscription,
             all: vec![self.content.decode()?],

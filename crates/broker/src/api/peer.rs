@@ -15,7 +15,7 @@ pub struct Letters {
     pub topic: String,
     /// Present if `topic` is the default name for this source, which then has to own it. If another does,
     /// the reply is that no letter was stored.
-    pub claimant: Option<LetterSource>,
+    pub required_owner: Option<LetterSource>,
     /// The source topic's durability, used if the topic is created.
     pub durability: Durability,
     /// A subscription created at the earliest position before the append, so that the letters are

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pelton_flow::{AckSender, Granter};
-pub use pelton_rings::{Claim, Offered};
 use pelton_rings::{OfferReader, OfferWriter};
+pub use pelton_rings::{Offered, TakeOutcome};
 use pelton_storage::{EntryBuf, PoolLease};
 
 use super::{ConsumerId, DeliveryId, KeyLimits};

@@ -319,8 +319,8 @@ impl Broker {
                         .expect("deletion waits for the write"),
                 };
                 let topic = topic.info().id;
-                if let Some(claimant) = &letters.claimant {
-                    topics[topic].letters_of = Some(Box::new(claimant.clone()));
+                if let Some(required_owner) = &letters.required_owner {
+                    topics[topic].letters_of = Some(Box::new(required_owner.clone()));
                 }
                 if let Some(key) = subscription {
                     let new = NewSub::earliest(&letters.initial_subscription, key);

@@ -392,11 +392,11 @@ impl Broker {
         let initial = &letters.initial_subscription;
         let has_initial = existing.is_some_and(|it| it.find_sub(initial, &self.subs).is_some());
         if let Some(topic) = existing {
-            let is_owned = match (&letters.claimant, topic.letters_of.as_deref()) {
-                (Some(claimant), Some(owner)) if claimant != owner => {
+            let is_owned = match (&letters.required_owner, topic.letters_of.as_deref()) {
+                (Some(required_owner), Some(owner)) if required_owner != owner => {
                     return Ok(Some(Reply::Letters(0)));
                 }
-                (claimant, owner) => claimant.is_none() || owner.is_some(),
+                (required_owner, owner) => required_owner.is_none() || owner.is_some(),
             };
             let is_ready = checked.is_ok() && has_initial && is_owned;
             // The rest of a group has waited, and is now refused or needs a metadata write, which can fail. An
@@ -418,7 +418,7 @@ impl Broker {
         };
         let subscription = (!has_initial).then(|| SubKey(self.metadata.new_key()));
         (record.subscriptions).extend(subscription.map(|it| SubscriptionRecord::new(initial, it)));
-        record.letters_of = record.letters_of.or_else(|| letters.claimant.clone());
+        record.letters_of = record.letters_of.or_else(|| letters.required_owner.clone());
         let change = Change::DeadLetterTarget {
             topic,
             subscription,

@@ -16,9 +16,9 @@ use super::world::{DeadLetterMode, World};
 use crate::SubscriptionKind::{self, KeyShared, Shared};
 use crate::fake::Rng;
 use crate::{
-    Cancellation, Chunk, Claim, ConsumerId, DeliveryId, DeliveryOp, Event, Interruption, NewPool,
-    Offer, OfferPart, Offers, Policy, PoolWorkers, Reply, Request, Settlement, SkipTo,
-    SubscriptionOp, Why,
+    Cancellation, Chunk, ConsumerId, DeliveryId, DeliveryOp, Event, Interruption, NewPool, Offer,
+    OfferPart, Offers, Policy, PoolWorkers, Reply, Request, Settlement, SkipTo, SubscriptionOp,
+    TakeOutcome, Why,
 };
 
 const TIMEOUT_NS: u64 = 1_000_000_000;
@@ -125,7 +125,7 @@ impl Pool {
         let offers = &self.workers.0;
         let offered = offers.current()?;
         let index = offers.next_in(&offered).unwrap();
-        if offers.take(&offered, index) == Claim::Watched {
+        if offers.take(&offered, index) == TakeOutcome::Watched {
             self.world.send(Event::Granted { consumer: self.id });
         }
         let offer = offered.value;
@@ -469,7 +469,10 @@ fn a_watch_outlasts_an_ack_that_finds_its_take() {
     pool.world.run_until_idle();
     let workers = Arc::clone(&pool.workers);
     let offers = &workers.0;
-    assert_eq!(offers.take(&offers.current().unwrap(), 0), Claim::Watched);
+    assert_eq!(
+        offers.take(&offers.current().unwrap(), 0),
+        TakeOutcome::Watched
+    );
     pool.ack(&first);
     pool.world.run_until_idle();
     assert!(offers.passed_watch().is_some() || offers.current().is_some());

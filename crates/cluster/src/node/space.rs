@@ -56,7 +56,7 @@ pub(crate) async fn keep_space(session: Arc<Session>) {
         let (refusals, mut interval) = (holds.refusals(), REFILL_INTERVAL);
         if can_spill() && !holds.is_full() {
             let filled = retry_during_election(|| ballast.fill(usual, refusals)).await;
-            retry.record(Request::Reserve, &filled);
+            retry.record(Request::Ballast, &filled);
             if !warn(filled) {
                 interval = REFILL_RETRY_DELAY;
             }

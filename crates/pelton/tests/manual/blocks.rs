@@ -25,52 +25,12 @@ println!("serving at {:?}", server.pulsar_url());
 }
 
 ("docs/embedding/ADVANCED.md", 1) => {
-let mut claim = producer.claim(64)?;
-let written = encode(&order, claim.payload_mut());
-claim.truncate(written);
-claim.commit();
-}
-
-("docs/embedding/ADVANCED.md", 2) => {
 let mut claim = producer.claim(size_of::<Order>())?;
 *Order::mut_from_bytes(claim.payload_mut()).unwrap() = Order { id: 7, cents: 1999 };
 claim.commit();
 
 let message = consumer.recv_message()?;
 let order = Order::ref_from_bytes(message.payload()); // checks the size and the alignment
-}
-
-("docs/embedding/ADVANCED.md", 3) => {
-let reply = producer.request("item 7", Duration::from_secs(1))?;
-println!("{:?}", reply.payload());
-
-// In another thread:
-let request = consumer.recv_message()?;
-request.reply(price_of(request.payload()));
-request.ack();
-}
-
-("docs/embedding/ADVANCED.md", 4) => {
-let engine = Engine::builder(dir).memory_limit(256 << 20).open()?;
-for shard in engine.memory()? {
-    println!("{} of {} bytes, {} in the backlog", shard.total(), shard.limit, shard.backlog);
-}
-}
-
-("docs/embedding/ADVANCED.md", 5) => {
-let engine = Engine::builder("orders.data").mapped_tail(true).open()?;
-let topic = engine.topic("orders").durability(Durability::Written).open()?;
-}
-
-("docs/embedding/ADVANCED.md", 6) => {
-poll.registry().register(&mut SourceFd(&driver.as_raw_fd()), ENGINE, Interest::READABLE)?;
-loop {
-    poll.poll(&mut ready, None)?;
-    driver.run_once(); // work that remains raises another event
-    while let Some(message) = consumer.try_recv_message()? {
-        process(message);
-    }
-}
 }
 
 ("docs/embedding/EMBEDDING.md", 1) => {
@@ -113,35 +73,6 @@ for message in consumer.messages() {
     process(message?);
 }
 consumer.close()?; // stores the acks
-}
-
-("docs/embedding/EMBEDDING.md", 6) => {
-let metrics = engine.metrics()?;
-let page = metrics.to_prometheus(); // serve it as pelton::stats::PROMETHEUS_CONTENT_TYPE
-let interval = metrics.merged().since(&earlier);
-let p99_ns = interval.stages.end_to_end().as_hdr().value_at_quantile(0.99);
-}
-
-("docs/embedding/LATENCY.md", 1) => {
-let engine = Engine::in_memory().waiting(Idle::Busy).open()?;
-let ticks = engine.topic("ticks").open()?;
-let mut consumer = ticks.subscribe("screen").open()?;
-let sender = ticks.sender().open()?;
-
-sender.send("tick")?;
-consumer.recv_message()?.ack();
-
-for (cause, times) in engine.metrics()?.send_fallbacks() {
-    eprintln!("sends left the fast path {times} times: {cause}");
-}
-}
-
-("docs/embedding/LATENCY.md", 2) => {
-let engine = Engine::builder(dir).shards(2).pin(true).open()?;
-let orders = engine.topic("orders").open()?;
-let journal = engine.topic("journal").open()?;
-engine.move_topic(orders.name(), 0, "placement")?;
-engine.move_topic(journal.name(), 1, "placement")?;
 }
 
 ("docs/embedding/PIPELINES.md", 1) => {
@@ -382,50 +313,6 @@ let workers = jobs.workers("mail").concurrency(8).attempts(5).begin().await?;
 workers.run_async(sigterm, |job| async move { deliver(job.payload()).await }).await?;
 }
 
-("docs/embedding/WORKERS.md", 2) => {
-let bulk = engine.topic("bulk").open_partitioned(4)?;
-let workers = jobs.workers("mail").then(&bulk).concurrency(8).open()?;
-workers.run(stop, move |job| run(job.payload()))?;
-}
-
-("docs/embedding/WORKERS.md", 3) => {
-use pelton::workers::JobError;
-
-let workers = jobs.workers("hooks").attempts(5).open()?;
-workers.run(stop, move |job| match post(job.payload()) {
-    (200..300, _) => Ok(()),
-    (429, delay) => Err(JobError::postpone(delay)),           // uses no attempt
-    (503, delay) => Err(JobError::retry_after(delay, "503")), // uses an attempt
-    (status, _) => Err(status.into()),                        // waits for the backoff
-})?;
-}
-
-("docs/embedding/WORKERS.md", 4) => {
-use pelton::workers::JobError;
-
-let workers = jobs.workers("workers").concurrency(4).open()?;
-workers.run(stop, move |job| {
-    if let Some(rest) = job.payload().strip_prefix(b"again ") {
-        sender.send(Message::new(rest).id(rest))?;
-    }
-    run(job.payload()).map_err(JobError::from)
-})?;
-}
-
-("docs/embedding/WORKERS.md", 5) => {
-let pool = jobs.subscribe("workers").open_shared()?;
-std::thread::scope(|scope| {
-    for mut worker in vec![pool.clone(); 4] {
-        scope.spawn(move || {
-            while let Ok(job) = worker.recv_message() {
-                process(job);
-            }
-        });
-    }
-});
-pool.close()?;
-}
-
 ("docs/reference/BACKUP.md", 1) => {
 engine.backup("/backups/monday")?;
 }
@@ -459,25 +346,8 @@ engine.set_dispatch_rate(DispatchRate::bytes_per_second(1_000_000))?;
 }
 
 ("docs/reference/DISPATCH.md", 3) => {
-if let Some(billing) = engine.metrics()?.subscription("orders", "billing") {
-    println!("{:?}", billing.throttled);
-}
-}
-
-("docs/reference/DISPATCH.md", 4) => {
 let mut both = [engine.topic("commands").open()?.subscribe("risk").open()?, orders.subscribe("risk").open()?];
 let (index, message) = Select::biased().recv_message(&mut both)?; // an order only if no command is ready
-}
-
-("docs/reference/DISPATCH.md", 5) => {
-let engine = Engine::builder(dir).shards(4).open()?;
-engine.balance().act()?;
-}
-
-("docs/reference/DISPATCH.md", 6) => {
-let workers = jobs.workers("callers").concurrency(16)
-    .key_concurrency(4)
-    .key_rate(DispatchRate::messages_per_second(10));
 }
 
 ("docs/reference/MESSAGES.md", 1) => {
@@ -496,30 +366,12 @@ received.ack();
 topic.update_policy(|policy| policy.message_ttl_seconds = 3600)?;
 }
 
-("docs/serving/CLUSTER.md", 1) => {
-use pelton::cluster::Pair;
-
-let pair = Pair::builder("orders", ["nats://a:4222", "nats://b:4222"], "s3://bucket/pelton").join()?;
-if let Some(engine) = pair.wait_until_active(Duration::from_secs(60)) {
-    let topic = engine.topic("orders").open()?;
-}
-}
-
 ("docs/serving/SERVING.md", 1) => {
 let engine = pelton::Engine::builder("orders.data").open()?;
 let server = pelton::server::Server::builder()
     .pulsar("127.0.0.1:6650")
     .admin("127.0.0.1:8080") // the admin API, /metrics and the status page
     .start(&engine)?;
-}
-
-("docs/serving/SERVING.md", 1) => {
-match consumer.recv_message() {
-    Ok(message) => process(message),
-    // To the dead-letter topic. `ack_position` discards it instead.
-    Err(RecvError::Undecodable { position, .. }) => consumer.reject_position(position)?,
-    Err(error) => return Err(error.into()),
-}
 }
 
 _ => {}

@@ -8,7 +8,7 @@ use loom::thread::{self, JoinHandle};
 
 use super::models::check;
 use crate::sync::{AtomicBool, Ordering};
-use crate::{Claim, OfferReader, OfferWriter, Place, offers};
+use crate::{OfferReader, OfferWriter, Place, TakeOutcome, offers};
 
 /// The number of an offer's first item. Its reference count shows whether the offer was dropped.
 pub(super) type First = StdArc<u32>;
@@ -18,12 +18,12 @@ pub(super) fn publish(writer: &mut OfferWriter<First>, items: Range<u32>) -> Opt
 }
 
 /// Takes the next item, and returns its number.
-pub(super) fn take(reader: &OfferReader<First>) -> Option<(u32, Claim)> {
+pub(super) fn take(reader: &OfferReader<First>) -> Option<(u32, TakeOutcome)> {
     loop {
         let offer = reader.current()?;
         while let Some(index) = reader.next_in(&offer) {
             match reader.take(&offer, index) {
-                Claim::Lost => {}
+                TakeOutcome::Lost => {}
                 won => return Some((*offer.value + index, won)),
             }
         }
@@ -33,7 +33,7 @@ pub(super) fn take(reader: &OfferReader<First>) -> Option<(u32, Claim)> {
 /// Two threads that each try to take one item.
 struct Readers(
     StdArc<OfferReader<First>>,
-    [JoinHandle<Option<(u32, Claim)>>; 2],
+    [JoinHandle<Option<(u32, TakeOutcome)>>; 2],
 );
 
 impl Readers {
@@ -44,7 +44,7 @@ impl Readers {
     }
 
     /// Returns their takes in the order of the items, followed by the takes of all items that are left.
-    fn finish(self) -> (Vec<u32>, Vec<Claim>) {
+    fn finish(self) -> (Vec<u32>, Vec<TakeOutcome>) {
         let mut takes = Vec::from_iter(self.1.into_iter().filter_map(|it| it.join().unwrap()));
         takes.sort_by_key(|it| it.0);
         takes
@@ -124,8 +124,8 @@ fn the_take_of_a_watched_item_is_seen_by_the_writer_or_reported_by_its_reader() 
         let is_watched = writer.watch(Place::new(0, 1));
         assert!(is_watched || writer.cursor() == Place::new(1, 0));
         let takes = readers.finish().1;
-        assert_eq!(takes[0], Claim::Won);
-        assert!(!is_watched || takes[1] == Claim::Watched);
+        assert_eq!(takes[0], TakeOutcome::Won);
+        assert!(!is_watched || takes[1] == TakeOutcome::Watched);
     });
 }
 

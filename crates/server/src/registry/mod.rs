@@ -15,7 +15,7 @@ use pelton_shard::{ReplyFrom, ReplyTo, reply};
 use crate::error::Refusal;
 use crate::topic::namespace_of;
 pub(crate) use ids::{ConnectionId, ConnectionKey, ConsumerKey, Endpoint, Owner, ProducerKey};
-pub(crate) use registrations::{Attached, Claim, Registration, Registrations};
+pub(crate) use registrations::{Attached, NameGuard, Registration, Registrations};
 
 /// The name under which a whole topic is fenced.
 const WHOLE_TOPIC: &str = "";
@@ -55,7 +55,7 @@ pub(crate) struct OwnerCall {
 }
 
 /// The guard of a new registration, and the oldest other one of its name.
-type Registered = (Claim, Option<Arc<Registration>>);
+type Registered = (NameGuard, Option<Arc<Registration>>);
 
 impl Registry {
     pub(crate) fn new(shards: usize) -> Registry {
@@ -100,13 +100,13 @@ impl Registry {
     }
 
     /// Refuses new registrations on a subscription, or on a whole topic, until the guard is dropped.
-    pub(crate) fn fence(&self, topic: &str, subscription: Option<&str>) -> Claim {
+    pub(crate) fn fence(&self, topic: &str, subscription: Option<&str>) -> NameGuard {
         let name = subscription.unwrap_or(WHOLE_TOPIC);
         self.fences.register(topic, name, None).0
     }
 
     /// Refuses new registrations on all topics of a namespace until the guard is dropped.
-    pub(crate) fn fence_namespace(&self, namespace: &str) -> Claim {
+    pub(crate) fn fence_namespace(&self, namespace: &str) -> NameGuard {
         self.fences.register(namespace, WHOLE_TOPIC, None).0
     }
 

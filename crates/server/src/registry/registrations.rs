@@ -17,7 +17,7 @@ type Key = (String, String, u64);
 /// A persistent map: a change copies only the path to its key.
 type Map = RedBlackTreeMapSync<Key, Arc<Registration>>;
 
-/// Registered names. A registration is listed for exactly as long as its [`Claim`] lives.
+/// Registered names. A registration is listed for exactly as long as its [`NameGuard`] lives.
 #[derive(Debug)]
 pub(crate) struct Registrations {
     map: Arc<ArcSwap<Map>>,
@@ -46,7 +46,7 @@ pub(crate) struct Attached {
 
 /// A guard that releases its name when dropped.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct NameGuard {
     map: Arc<ArcSwap<Map>>,
     registration: Arc<Registration>,
 }
@@ -67,7 +67,7 @@ impl Registrations {
         topic: &str,
         name: &str,
         owner: Option<Owner>,
-    ) -> (Claim, Option<Arc<Registration>>) {
+    ) -> (NameGuard, Option<Arc<Registration>>) {
         let registration = Arc::new(Registration {
             key: key(topic, name, self.serials.fetch_add(1, Ordering::Relaxed)),
             owner,
@@ -79,7 +79,7 @@ impl Registrations {
         let map = Arc::clone(&self.map);
         let before = map.rcu(|all| all.insert(registration.key.clone(), Arc::clone(&registration)));
         let oldest = named(&before, topic, name).next();
-        (Claim { map, registration }, oldest)
+        (NameGuard { map, registration }, oldest)
     }
 
     /// Returns the registrations of a name, oldest first.
@@ -148,7 +148,7 @@ impl Registration {
     }
 }
 
-impl Claim {
+impl NameGuard {
     pub(crate) fn name(&self) -> &str {
         self.registration.name()
     }
@@ -166,7 +166,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for NameGuard {
     fn drop(&mut self) {
         self.map.rcu(|all| all.remove(&self.registration.key));
         self.registration.is_released.store(true, Ordering::Release);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_flow::Need;
-use pelton_rings::{Block, Claim, Found, IdleSet, Linked, SharedCursor};
+use pelton_rings::{Block, Found, IdleSet, Linked, SharedCursor, TakeOutcome};
 
 use super::ReadLease;
 use super::reader::{LeaseReader, RECONCILE_BITS, block_after};
@@ -76,17 +76,17 @@ impl PoolLease {
 
     /// Takes the entry that a [`PoolReader`] has found.
     #[inline(always)]
-    pub fn take(&self, ordinal: u64) -> Claim {
+    pub fn take(&self, ordinal: u64) -> TakeOutcome {
         let next = ordinal.wrapping_add(1);
         match self.lease.advance(ordinal, next) {
-            false => Claim::Lost,
-            true if next.trailing_zeros() >= RECONCILE_BITS => Claim::Watched,
-            true if self.watched.load(Ordering::Relaxed) == ordinal => Claim::Watched,
-            true => Claim::Won,
+            false => TakeOutcome::Lost,
+            true if next.trailing_zeros() >= RECONCILE_BITS => TakeOutcome::Watched,
+            true if self.watched.load(Ordering::Relaxed) == ordinal => TakeOutcome::Watched,
+            true => TakeOutcome::Won,
         }
     }
 
-    /// Makes the take that follows `delivered` messages [`Claim::Watched`]. Returns `false` if it has been
+    /// Makes the take that follows `delivered` messages [`TakeOutcome::Watched`]. Returns `false` if it has been
     /// made already.
     pub fn watch(&self, delivered: u64) -> bool {
         let ordinal = (delivered + 1).wrapping_sub(self.number_offset);

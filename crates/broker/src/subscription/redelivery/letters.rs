@@ -6,7 +6,7 @@ use pelton_storage::EntryBuf;
 
 use crate::api::{
     ATTEMPTS_PROPERTY, AckSet, Chunk, ERROR_PROPERTY, Letter, LetterSource, Letters, Policy,
-    Properties, Reason, Why, push_property,
+    Properties, REAL_SUBSCRIPTION_PROPERTY, REAL_TOPIC_PROPERTY, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::DeadEntry;
@@ -33,10 +33,10 @@ impl Copier<'_> {
     /// Returns an empty group for the topic of an entry's copy.
     pub(super) fn group_for(&self, entry: &DeadEntry, cx: &mut Ctx) -> Letters {
         let policy = self.policy.dead_letter_policy(&entry.policy);
-        let (topic, claimant) = self.destination(&entry.policy, cx);
+        let (topic, required_owner) = self.destination(&entry.policy, cx);
         Letters {
             topic,
-            claimant,
+            required_owner,
             durability: self.info.topic.durability,
             initial_subscription: policy.initial_subscription,
             source: Some(cx.dead_letters.gate_of(entry.sub)),
@@ -45,7 +45,7 @@ impl Copier<'_> {
     }
 
     /// Returns the topic for an entry that was given up under the `original` policy, and its
-    /// [claimant](Letters::claimant).
+    /// [required owner](Letters::required_owner).
     fn destination(&self, original: &Policy, cx: &Ctx) -> (String, Option<LetterSource>) {
         let source = LetterSource::new(&self.info.topic.name, &self.info.name);
         match self.policy.dead_letter_policy(original).topic {
@@ -68,8 +68,8 @@ impl Copier<'_> {
             properties.extend(Chunk { message, ..chunk }.properties());
         }
         let mut add = |name, value: &str| push_property(&mut properties, name, value);
-        add("REAL_TOPIC", &origin_topic.name);
-        add("REAL_SUBSCRIPTION", &self.info.name);
+        add(REAL_TOPIC_PROPERTY, &origin_topic.name);
+        add(REAL_SUBSCRIPTION_PROPERTY, &self.info.name);
         let partition = origin_topic
             .partition()
             .map_or(-1, |(_, number)| i64::from(number));

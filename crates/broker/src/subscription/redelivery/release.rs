@@ -20,7 +20,7 @@ pub(crate) struct Release {
     is_behind: bool,
     /// The entries that have been delivered meanwhile, less those that were released beyond
     /// [`QUEUED_MAX`]. If the queued ones all wait for their keys, others thus still get their turns.
-    credit: i32,
+    balance: i32,
 }
 
 impl Release {
@@ -31,7 +31,7 @@ impl Release {
 
     pub(crate) fn on_delivered(&mut self, entries: u64) {
         let entries = entries.min(QUEUED_MAX) as i32;
-        self.credit = (self.credit + entries).min(QUEUED_MAX as i32);
+        self.balance = (self.balance + entries).min(QUEUED_MAX as i32);
     }
 }
 
@@ -50,13 +50,13 @@ impl Subscription {
             let has_room = !is_paced
                 || self.replay.entries() + before < QUEUED_MAX
                 || (before == 0 && is_stuck);
-            if !has_room && release.credit <= 0 {
+            if !has_room && release.balance <= 0 {
                 release.is_behind = true;
                 break;
             }
             history.pop_due(until_ns, &mut due);
             if !has_room {
-                release.credit -= (due.len() as u64 - before) as i32;
+                release.balance -= (due.len() as u64 - before) as i32;
             }
         }
         due.compact_sort();

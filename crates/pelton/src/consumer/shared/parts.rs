@@ -11,7 +11,7 @@ use crate::context::TopicContext;
 use crate::error::{Error, ErrorKind, RecvError};
 use crate::partitions::Partitions;
 use crate::port::{
-    Claim, ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, WorkerSet,
+    ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, TakeOutcome, WorkerSet,
 };
 use crate::stop::{Link, Stoppable};
 
@@ -32,11 +32,11 @@ pub(crate) struct Part {
 impl Part {
     /// Notifies the shard of a take that it watches. Returns whether the take was won.
     #[inline(always)]
-    pub(super) fn report(&self, outcome: Claim, id: ConsumerId) -> bool {
-        if outcome == Claim::Watched {
+    pub(super) fn report(&self, outcome: TakeOutcome, id: ConsumerId) -> bool {
+        if outcome == TakeOutcome::Watched {
             self.shard().granted(id.slot);
         }
-        outcome != Claim::Lost
+        outcome != TakeOutcome::Lost
     }
 
     pub(super) fn shard(&self) -> &ShardHandle {

@@ -10,7 +10,7 @@ use super::queue::Reach;
 use crate::catalog::Worker;
 use crate::catalog::topics::intents::Intent;
 use crate::error::Refusal;
-use crate::registry::Claim;
+use crate::registry::NameGuard;
 use crate::topic::TopicPath;
 
 impl Worker {
@@ -92,7 +92,7 @@ impl Worker {
         members: &[TopicPath],
     ) -> Result<(), Refusal> {
         let fence = |it: &TopicPath| self.registry.fence(&it.name, None);
-        let _fences: Vec<Claim> = members.iter().map(fence).collect();
+        let _fences: Vec<NameGuard> = members.iter().map(fence).collect();
         // Fences keep only Pulsar clients out, and the library can still use the topic. So its state
         // is read before the last check, and the deletion fails if it has changed since.
         let found = self.shards.find(members)?;

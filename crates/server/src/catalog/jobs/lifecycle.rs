@@ -17,7 +17,7 @@ use crate::catalog::policies::is_dead_letter_target;
 use crate::catalog::topics::intents::{Intent, Siblings};
 use crate::catalog::{Worker, unfinished};
 use crate::error::Refusal;
-use crate::registry::Claim;
+use crate::registry::NameGuard;
 use crate::topic::TopicPath;
 
 /// A change to a topic. `fences` keep new clients out; the caller has dealt with those attached here.
@@ -34,7 +34,7 @@ pub(crate) enum Operation {
         partitions: u32,
         keep_schema: bool,
         force: bool,
-        fences: Vec<Claim>,
+        fences: Vec<NameGuard>,
     },
     /// Creates a subscription on every partition.
     Subscribe { name: String, earliest: bool },
@@ -43,7 +43,7 @@ pub(crate) enum Operation {
         partitions: u32,
         name: String,
         force: bool,
-        fences: Vec<Claim>,
+        fences: Vec<NameGuard>,
     },
     /// Acks the oldest part of the backlog of each subscription, on all `partitions` or with 0 on the
     /// topic itself.
@@ -418,7 +418,7 @@ impl Worker {
         topic: &TopicPath,
         intent: Intent,
         force: bool,
-        fences: Vec<Claim>,
+        fences: Vec<NameGuard>,
     ) -> Result<Outcome, Refusal> {
         self.behind_fence(topic, intent.fence(), |it| {
             if !force {
@@ -433,7 +433,7 @@ impl Worker {
         &mut self,
         topic: &TopicPath,
         intent: Intent,
-        fences: Vec<Claim>,
+        fences: Vec<NameGuard>,
     ) -> Result<Outcome, Refusal> {
         self.spread
             .involves_peers(&self.partitions, topic, &intent)?;

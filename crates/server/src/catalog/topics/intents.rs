@@ -13,7 +13,7 @@ use crate::catalog::placement::Fence;
 use crate::catalog::shards::skip::Target;
 use crate::catalog::store::{Snapshot, Store};
 use crate::error::Refusal;
-use crate::registry::Claim;
+use crate::registry::NameGuard;
 use crate::topic::TopicPath;
 
 const TABLE: &str = "intent";
@@ -73,7 +73,7 @@ pub(in crate::catalog) struct Siblings {
 
 /// Unfinished operations by topic, each with the fences that keep clients out until it is done.
 #[derive(Debug)]
-pub(in crate::catalog) struct Intents(BTreeMap<String, (Intent, Vec<Claim>)>);
+pub(in crate::catalog) struct Intents(BTreeMap<String, (Intent, Vec<NameGuard>)>);
 
 impl Intents {
     pub(in crate::catalog) fn load(snapshot: &Snapshot) -> io::Result<Intents> {
@@ -99,7 +99,7 @@ impl Intents {
         store: &Store,
         topic: &str,
         intent: Intent,
-        fences: Vec<Claim>,
+        fences: Vec<NameGuard>,
     ) -> Result<(), Refusal> {
         store.put(TABLE, topic, &intent)?;
         self.0.insert(topic.to_owned(), (intent, fences));

@@ -11,13 +11,13 @@ use crate::catalog::placement::{Fence, Placement, Spread};
 use crate::catalog::shards::Shards;
 use crate::catalog::store::Store;
 use crate::error::Refusal;
-use crate::registry::{Claim, OwnerRequest, Registration, Registry};
+use crate::registry::{NameGuard, OwnerRequest, Registration, Registry};
 use crate::topic::TopicPath;
 
 /// This logical shard's part of the topics whose partitions are spread over a cluster.
 pub(in crate::catalog) struct SpreadTopics {
     /// The guards that enforce the stored fences, by topic.
-    fences: BTreeMap<String, Vec<Claim>>,
+    fences: BTreeMap<String, Vec<NameGuard>>,
     is_recovered: bool,
     shards: Shards,
     placement: Arc<Placement>,

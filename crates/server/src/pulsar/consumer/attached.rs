@@ -34,7 +34,7 @@ use crate::pulsar::session::{Closing, Detach, Session};
 use crate::pulsar::tasks::call;
 use crate::pulsar::topic::Topic;
 use crate::pulsar::transport::Outbox;
-use crate::registry::{Claim, ConsumerKey};
+use crate::registry::{ConsumerKey, NameGuard};
 
 /// How long a parked consumer waits for its client.
 const PARK_TIMEOUT_NS: u64 = 60_000_000_000;
@@ -51,7 +51,7 @@ pub(super) struct Consumer {
     handle: ConsumerHandle,
     subscription: Subscription,
     name: String,
-    claim: Claim,
+    guard: NameGuard,
     charge: SubscribeCharge,
     epoch: Epoch,
     drain: Drain,
@@ -91,14 +91,14 @@ impl Consumer {
             handle,
             subscription: Subscription {
                 topic,
-                name: opening.claim.name().to_owned(),
+                name: opening.guard.name().to_owned(),
                 kind: opening.kind,
             },
             drain: Drain::new(opening.keeps_backlog()),
             reader_start: opening.reader_start(),
             start_batch: opening.start_batch,
             name: opening.name,
-            claim: opening.claim,
+            guard: opening.guard,
             charge: opening.charge,
             epoch,
             notices: Notices::default(),
@@ -388,13 +388,13 @@ impl Consumer {
         }
     }
 
-    /// Sends the close for a client that has gone. The claim lasts until the reply.
+    /// Sends the close for a client that has gone. The guard lasts until the reply.
     pub(super) fn abandon(mut self) -> impl Future<Output = ()> {
         self.forgo_return();
-        let (reply, claim) = (self.call(self.handle.close_request()), self.claim);
+        let (reply, guard) = (self.call(self.handle.close_request()), self.guard);
         async move {
             let _ = reply.await;
-            drop(claim);
+            drop(guard);
         }
     }
 
@@ -415,7 +415,7 @@ impl Consumer {
             endpoint: self.key.into(),
             topic: self.subscription.topic,
             closing,
-            claim: self.claim,
+            guard: self.guard,
         };
         session.detach(detach, self.handle.close_request())
     }

@@ -35,7 +35,7 @@ use super::topic::{CheckedSchema, Topic, declared_schema};
 use crate::auth::Right;
 use crate::catalog::Applicant;
 use crate::error::Refusal;
-use crate::registry::{Claim, ConsumerKey, Endpoint, OwnerRequest};
+use crate::registry::{ConsumerKey, Endpoint, NameGuard, OwnerRequest};
 use crate::state::{Shared, count};
 use crate::topic::{Role, TopicPath};
 use acks::AckReceipt;
@@ -79,7 +79,7 @@ struct Unsubscribing {
     request_id: u64,
     subscription: Subscription,
     /// Set if other consumers are evicted, which would otherwise reconnect immediately.
-    fence: Option<Claim>,
+    fence: Option<NameGuard>,
 }
 
 /// The result of a request. A leading `u64` is the client's request id.
@@ -366,7 +366,7 @@ impl Consumers {
             Ok(id) => id,
             Err(refusal) => return session.refuse_open(key, request_id, &refusal),
         };
-        session.on_attached(key.into(), id.slot, &opening.claim, &mut topic, cx);
+        session.on_attached(key.into(), id.slot, &opening.guard, &mut topic, cx);
         let handle = attaching.handle.attach(id, topic.shard().clone());
         // The right may have been revoked while the consumer was opening.
         let allowed = session.authorize(topic.name(), &[Right::Consume], cx);
@@ -711,7 +711,7 @@ impl Consumers {
         for task in self.tasks.drain() {
             let shared = Arc::clone(&cx.shared);
             cx.spawn_cleanup(async move {
-                // `attaching` holds the claim until the shard has replied.
+                // `attaching` holds the guard until the shard has replied.
                 if let Event::Attached(attaching, Ok(consumer)) = task.await {
                     close_unanswered(&shared, &attaching.topic, consumer).await;
                 }

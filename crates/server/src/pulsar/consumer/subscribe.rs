@@ -21,7 +21,7 @@ use crate::pulsar::context::Context;
 use crate::pulsar::session::{Session, check_name_length};
 use crate::pulsar::tasks::call;
 use crate::pulsar::topic::{CheckedSchema, Topic};
-use crate::registry::{Claim, ConsumerKey, Registration};
+use crate::registry::{ConsumerKey, NameGuard, Registration};
 use crate::state::Shared;
 use crate::topic::{TopicPath, check_subscription_name};
 
@@ -41,11 +41,11 @@ impl Subscription {
     }
 }
 
-/// The parameters of a SUBSCRIBE command, with the claim on its subscription.
+/// The parameters of a SUBSCRIBE command, with the guard of its subscription.
 pub(super) struct Opening {
     pub(super) request_id: u64,
     pub(super) key: ConsumerKey,
-    pub(super) claim: Claim,
+    pub(super) guard: NameGuard,
     pub(super) name: String,
     pub(super) kind: SubscriptionKind,
     pub(super) epoch: Option<u64>,
@@ -90,13 +90,13 @@ impl Opening {
             ));
         }
         let (key, registry) = (ConsumerKey(command.consumer_id), &cx.shared.registry);
-        let (claim, other) =
+        let (guard, other) =
             registry.register_consumer(&path.name, command.subscription, session.owner(key))?;
-        claim.set_properties(properties::decode("consumer", command.metadata));
+        guard.set_properties(properties::decode("consumer", command.metadata));
         let opening = Opening {
             request_id: command.request_id,
             key,
-            claim,
+            guard,
             name: command.name().unwrap_or("").to_owned(),
             kind,
             epoch: command.consumer_epoch,
@@ -134,15 +134,15 @@ impl Opening {
         };
         (self.limits, self.charge) = shared
             .catalog
-            .subscribe_limits(path, self.claim.name(), Some(subscriber))
+            .subscribe_limits(path, self.guard.name(), Some(subscriber))
             .await?;
         self.limits.must_exist &= self.is_durable;
-        applicant.subscription = Some((self.claim.name().to_owned(), self.limits));
+        applicant.subscription = Some((self.guard.name().to_owned(), self.limits));
         let (topic, schema) = Topic::open(shared, path, may_create, applicant).await?;
         if self.is_durable && !self.is_persistent {
             // As in Pulsar, the subscription ends with its consumers, unless an embedding program keeps it.
             let found = call(topic.shard(), ShardCall::find_topic(path.name.clone())).await?;
-            self.is_durable = (found.subscriptions.iter()).any(|it| it == self.claim.name());
+            self.is_durable = (found.subscriptions.iter()).any(|it| it == self.guard.name());
         }
         Ok((topic, schema))
     }
@@ -154,7 +154,7 @@ impl Opening {
             is_embedded: false,
             has_histograms: false,
             topic,
-            subscription: self.claim.name().to_owned(),
+            subscription: self.guard.name().to_owned(),
             kind: self.kind,
             initial: self.initial,
             takes_unclaimed: false,

@@ -34,7 +34,7 @@ use super::transport::Outbox;
 use crate::auth::Right;
 use crate::catalog::ProducerPermit;
 use crate::error::Refusal;
-use crate::registry::{Claim, Endpoint, ProducerKey};
+use crate::registry::{Endpoint, NameGuard, ProducerKey};
 use crate::state::Shared;
 use crate::topic::check_subscription_name;
 use admission::{Admitted, admit};
@@ -86,7 +86,7 @@ struct Producer {
     closing: Option<Closing>,
     dropped: Dropped,
     topic: Topic,
-    claim: Claim,
+    guard: NameGuard,
     permit: ProducerPermit,
     access: ProducerAccess,
     /// Kept for a repeated PRODUCER command.
@@ -298,7 +298,7 @@ impl Producers {
             self.in_flight -= count;
             self.in_flight_bytes -= bytes;
             if publisher.take_lacked_space() {
-                cx.refusals.record(producer.claim.name(), cx.now.mono_ns);
+                cx.refusals.record(producer.guard.name(), cx.now.mono_ns);
             }
             if publisher.must_close() {
                 producer.closing.get_or_insert(Closing::Server);
@@ -334,7 +334,7 @@ impl Producers {
         if let Some(it) = existing {
             return it
                 .response
-                .send(command.request_id, it.claim.name(), session);
+                .send(command.request_id, it.guard.name(), session);
         }
         session.deferred().hold(key);
         if let Err(refusal) = self.try_open(command, true, session, cx) {
@@ -363,7 +363,7 @@ impl Producers {
                 self.tasks.push(async { Event::Probed(probe.await) });
                 return Ok(());
             }
-            let name = opening.claim.name();
+            let name = opening.guard.name();
             let text = format!("Producer with name '{name}' is already connected to topic");
             let code = match opening.access {
                 ProducerAccess::Exclusive => ServerError::ProducerFenced,
@@ -429,7 +429,7 @@ impl Producers {
         if opening.access == ProducerAccess::WaitForExclusive {
             effects.prepare_to_wait();
             // A second response follows when access is granted.
-            let name = opening.claim.name().to_owned();
+            let name = opening.guard.name().to_owned();
             OpenResponse::default().send(opening.request_id, &name, session);
             self.queued.insert(opening.key, (topic.clone(), name));
         }
@@ -471,7 +471,7 @@ impl Producers {
             Ok(opened) => opened,
             Err(refusal) => return session.refuse_open(key, request_id, &refusal),
         };
-        session.on_attached(key.into(), opened.id.slot, &opening.claim, &mut topic, cx);
+        session.on_attached(key.into(), opened.id.slot, &opening.guard, &mut topic, cx);
         let handle: ProducerHandle = attaching.handle.attach(opened.id, topic.shard().clone());
         // The right may have been revoked while the producer was opening.
         let allowed = session.authorize(topic.name(), &[Right::Produce], cx);
@@ -483,7 +483,7 @@ impl Producers {
             closing: None,
             dropped: Dropped::Silently,
             topic,
-            claim: opening.claim,
+            guard: opening.guard,
             permit: attaching.permit,
             access: opening.access,
             response: OpenResponse {
@@ -500,7 +500,7 @@ impl Producers {
         session.deferred().release(key);
         producer
             .response
-            .send(request_id, producer.claim.name(), session);
+            .send(request_id, producer.guard.name(), session);
         self.closed.remove(key);
         self.open.insert(key, producer);
         self.was_used = true;
@@ -631,7 +631,7 @@ impl Producer {
 
     fn abandon(self) -> impl Future<Output = ()> {
         let reply = call(self.topic.shard(), self.publisher.handle().close_request());
-        let held = (self.topic, self.claim);
+        let held = (self.topic, self.guard);
         async move {
             let _ = reply.await;
             drop(held);
@@ -647,7 +647,7 @@ impl Producer {
             endpoint: key.into(),
             topic: self.topic,
             closing: self.closing.unwrap_or(Closing::Quiet),
-            claim: self.claim,
+            guard: self.guard,
         };
         let detached = session.detach(detach, self.publisher.handle().close_request());
         async { Event::Detached(detached.await) }

@@ -13,13 +13,13 @@ use crate::error::Refusal;
 use crate::properties;
 use crate::pulsar::context::Context;
 use crate::pulsar::session::{Session, check_name_length};
-use crate::registry::{Claim, ProducerKey, Registration};
+use crate::registry::{NameGuard, ProducerKey, Registration};
 
-/// The parameters of a PRODUCER command, with the claim on its name.
+/// The parameters of a PRODUCER command, with the guard of its name.
 pub(super) struct Opening {
     pub(super) request_id: u64,
     pub(super) key: ProducerKey,
-    pub(super) claim: Claim,
+    pub(super) guard: NameGuard,
     pub(super) access: ProducerAccess,
     pub(super) client: ClientKind,
     is_reconnect: bool,
@@ -40,15 +40,15 @@ impl Opening {
         let name = command
             .name()
             .map_or_else(|| cx.generate_name(), str::to_owned);
-        let (claim, conflict) =
+        let (guard, conflict) =
             cx.shared
                 .registry
                 .register_producer(topic, &name, session.owner(key))?;
-        claim.set_properties(properties::decode("producer", command.metadata));
+        guard.set_properties(properties::decode("producer", command.metadata));
         let opening = Opening {
             request_id: command.request_id,
             key,
-            claim,
+            guard,
             access: match command.producer_access_mode.unwrap_or_default() {
                 AccessMode::Shared => ProducerAccess::Shared,
                 AccessMode::Exclusive => ProducerAccess::Exclusive,
@@ -59,7 +59,7 @@ impl Opening {
             is_reconnect: command.epoch.is_some_and(|epoch| epoch > 0),
             topic_epoch: command.topic_epoch,
         };
-        opening.claim.set_access(opening.access);
+        opening.guard.set_access(opening.access);
         Ok((opening, conflict))
     }
 
@@ -69,7 +69,7 @@ impl Opening {
             topic_epoch: self.topic_epoch,
             stop_on: self.client.stop_on(),
             encoding: Encoding::Pulsar,
-            ..OpenProducer::shared(topic, self.claim.name().to_owned())
+            ..OpenProducer::shared(topic, self.guard.name().to_owned())
         }
     }
 
@@ -81,7 +81,7 @@ impl Opening {
             ProducerState::DiskFull => "the disk is full",
             ProducerState::NoSegment => "the log cannot create a segment",
             ProducerState::Poisoned => "a write or sync failed: restart the server",
-            _ if cx.refusals.delays(self.claim.name(), cx.now.mono_ns) => {
+            _ if cx.refusals.delays(self.guard.name(), cx.now.mono_ns) => {
                 "the disk has no room for the messages of this producer"
             }
             _ => return Ok(()),

@@ -50,7 +50,7 @@ use crate::advertised::Location;
 use crate::auth::{AuthError, Principal, Right};
 use crate::error::Refusal;
 use crate::registry::{
-    Attached, Claim, ConnectionId, ConsumerKey, Endpoint, Owner, OwnerRequest, Registration,
+    Attached, ConnectionId, ConsumerKey, Endpoint, NameGuard, Owner, OwnerRequest, Registration,
 };
 use crate::topic::TopicPath;
 pub(crate) use client::Client;
@@ -98,7 +98,7 @@ pub(crate) struct Detach {
     pub(crate) endpoint: Endpoint,
     pub(crate) topic: Topic,
     pub(crate) closing: Closing,
-    pub(crate) claim: Claim,
+    pub(crate) guard: NameGuard,
 }
 
 /// A command to retry, now that the owner of the name it wants has been pinged.
@@ -275,11 +275,11 @@ impl Session {
         &mut self,
         endpoint: Endpoint,
         slot: u32,
-        claim: &Claim,
+        guard: &NameGuard,
         topic: &mut Topic,
         cx: &Context,
     ) {
-        claim.set_client(Attached {
+        guard.set_client(Attached {
             slot,
             peer: self.peer,
             version: self.client.version().to_owned(),
@@ -306,7 +306,7 @@ impl Session {
     /// Releases the endpoint's name and notifies the client.
     pub(crate) fn on_detached(&mut self, detach: Detach, cx: &Context) {
         let (endpoint, topic) = (detach.endpoint, detach.topic.name());
-        drop(detach.claim);
+        drop(detach.guard);
         self.detaching.remove(&endpoint);
         self.deferred.release(endpoint);
         match detach.closing {

@@ -21,7 +21,7 @@ use crate::admin::response::{self, HttpError, Response, Result};
 use crate::admin::target::{Namespace, Subscription, Topic};
 use crate::call::{Call, NamespaceChange};
 use crate::catalog::check_deletable;
-use crate::registry::Claim;
+use crate::registry::NameGuard;
 use crate::topic::{TopicPath, namespace_of};
 
 pub(in crate::admin) async fn get(cx: &Context, ns: Namespace<'_>) -> Result {
@@ -55,7 +55,7 @@ pub(in crate::admin) async fn delete(cx: &Context, ns: Namespace<'_>) -> Result 
 pub(super) async fn delete_with_topics(
     cx: &Context,
     names: &BTreeSet<String>,
-) -> Result<Vec<Claim>> {
+) -> Result<Vec<NameGuard>> {
     names.iter().try_for_each(|name| check_deletable(name))?;
     let fence = |name: &String| cx.shared().registry.fence_namespace(name);
     let fences = names.iter().map(fence).collect();

@@ -9,7 +9,7 @@ use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::call::Visit;
 use crate::catalog::Operation;
-use crate::registry::{Claim, OwnerRequest, Registration};
+use crate::registry::{NameGuard, OwnerRequest, Registration};
 use crate::topic::TopicPath;
 
 pub(in crate::admin) async fn unpartitioned(target: Topic<'_>) -> Result {
@@ -165,7 +165,7 @@ async fn exclude_clients(
     subscription: Option<&str>,
     force: bool,
     clients: impl Fn(&str) -> Vec<Arc<Registration>>,
-) -> Result<Vec<Claim>> {
+) -> Result<Vec<NameGuard>> {
     // A client registers before it checks for a fence, so it either sees the fence or is seen below.
     let fences = topics
         .iter()

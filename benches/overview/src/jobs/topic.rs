@@ -1,4 +1,8 @@
 //! Pelton's side of the scenes: a topic with default options, and a `Sender`.
+#![expect(
+    clippy::disallowed_types,
+    reason = "a worker locks its callback, and no shard uses it"
+)]
 
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -77,7 +81,8 @@ fn run(
         let (receive, sender) = (open(&topic)?, topic.sender().open()?);
         let ((callback, called), stop) = (callback(), Stop::new());
         let stopped = stop.clone();
-        let receiver = thread::spawn(move || receive(callback, stopped));
+        let receiver = thread::Builder::new().name("receiver".to_owned());
+        let receiver = receiver.spawn(move || receive(callback, stopped))?;
         let round = match trial.load.stores {
             true => trial.run(Storing(sender), called),
             false => trial.run(sender, called),

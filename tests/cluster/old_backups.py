@@ -11,7 +11,7 @@ from compat import ROOT, renamed
 from node import SMALL_SIZES, Node, pelton
 from processes import kill_all
 
-RELEASES = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]
+RELEASES = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]
 SERVER_FLAGS = ["--shards", "2", *SMALL_SIZES]
 # Each payload repeats itself, so that the archives are small.
 BACKLOG = [random.Random(index).randbytes(64) * 1024 for index in range(96)]

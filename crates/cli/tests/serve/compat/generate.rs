@@ -155,6 +155,12 @@ fn freeze_the_packed_ids() {
     archive_to(&output("ids.tar.gz"), data.path());
 }
 
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_steering() {
+    pack(&output("steering.tar.gz"), super::steering_data::write);
+}
+
 fn output(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
     fs::create_dir_all(&folder).unwrap();

@@ -18,7 +18,7 @@ fn pool(topic: &Topic) -> SharedConsumer {
 }
 
 /// Sends a job for each word, with its first letter as the key.
-fn send(topic: &Topic, words: &str) {
+pub(super) fn send(topic: &Topic, words: &str) {
     let sender = topic.sender().open().unwrap();
     for word in words.split(' ') {
         sender
@@ -27,7 +27,7 @@ fn send(topic: &Topic, words: &str) {
     }
 }
 
-fn receive(pool: &mut SharedConsumer, expected: &str) -> Delivery {
+pub(super) fn receive(pool: &mut SharedConsumer, expected: &str) -> Delivery {
     let job = pool.recv_timeout(TIMEOUT).unwrap().expect(expected);
     assert_eq!(str::from_utf8(job.payload()), Ok(expected));
     job

@@ -16,6 +16,7 @@ mod server_data;
 mod shared_data;
 mod spooled_data;
 mod stage_data;
+mod steering_data;
 
 use std::path::Path;
 use std::process::Command;

@@ -6,7 +6,7 @@
 //! 1. The stored records, if all are valid and no log shows a key that was issued after them.
 //! 2. Otherwise the descriptions in the logs, each of which replaces its topic's record. An empty one stands for a
 //!    deleted topic. Of two with the same name, the one whose log has got further wins.
-//! 3. A placeholder, for a topic that has entries and still no name. If the stored records hold, only a
+//! 3. A placeholder, for a topic that has entries and still no name. If the stored records are trusted, only a
 //!    [stray](FoundTopic::is_stray) topic gets one, because any other that they lack was deleted or has moved.
 //!
 //! Whenever the second or third source is used, every shard's next key moves past all keys in use, so that none is issued twice.

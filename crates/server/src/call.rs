@@ -28,7 +28,7 @@ pub(crate) enum Call {
     Topics,
     /// Returns the number of topics and partitions that the shard holds in a namespace.
     CountTopics { namespace: String },
-    /// Returns nothing, or 0 if the topic has another owner than the letter's required owner.
+    /// Returns nothing, or 0 if the topic's owner is not the one that the letter requires.
     Letter(RemoteLetter),
     /// Runs the part of an admin request for the dead letters in one topic. An error has an HTTP status.
     Letters {

@@ -1,9 +1,9 @@
 //! The steps that return dead letters once they are read: append them to their source, and ack them.
 //!
-//! A letter must never be lost on its way back. So the caller acks it in the dead-letter topic ([`Broker::ack_letters`])
-//! only after [`Broker::take_back`] has replied, which that does once the copy is synced or in a memory topic. A crash
-//! between the two leaves the letter in both places. For the same reason, a subscription that could lose or skip the
-//! copy takes none back.
+//! A letter must not be lost on its way back. So [`Broker::take_back`] replies only once the copy is synced, and the
+//! caller then acks the letter in the dead-letter topic ([`Broker::ack_letters`]). A crash between the two leaves it in
+//! both places. A subscription that could lose or skip the copy takes no letter back. The exception is a memory topic,
+//! where the reply waits for no sync, and a crash loses the copy like any other entry.
 //!
 //! A returned letter is for one subscription, but it lies in a topic that all of them read. So the others that are durable
 //! or read a compacted view ack it as it is appended, in the same commit if they are stored. It also names its

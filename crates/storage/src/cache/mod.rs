@@ -747,7 +747,7 @@ impl Cache {
         self.backlog_bytes -= bytes;
     }
 
-    /// Refunds recycled buffers, and emits `Room` once a quarter of the backlog limit is free.
+    /// Refunds the bytes of recycled buffers, and emits `Room` once a quarter of the backlog limit is free.
     #[inline]
     pub(crate) fn refund_recycled(&mut self, events: &mut Events) {
         self.backlog_bytes -= self.pool.take_recycled_backlog();

@@ -156,8 +156,8 @@ impl Appender {
     /// Follows an attempt to [undertake](super::spool::Spooler::undertake) the sender's `own` entries, the last of which it has
     /// just appended with its wake-ups held. Returns whether the shard has to be notified before they are written.
     ///
-    /// Whoever takes the shard's bit from a cell has to get the entry written. With an undertaking that is done,
-    /// and the bit moves on to the next cell. So a sender that is stuck in its write delays no later entry.
+    /// Whoever takes the shard's bit from a cell has to get the entry written. An undertaking sees to that,
+    /// and the bit then moves on to the next cell. So a sender that is stuck in its write delays no later entry.
     #[inline]
     #[must_use]
     pub fn after_undertaking(&mut self, own: &Range<u64>, is_undertaken: bool) -> bool {

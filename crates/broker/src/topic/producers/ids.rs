@@ -2,8 +2,9 @@
 //!
 //! A send is a duplicate if the log remembers its id, and that id is still within the window's time. While a step of the
 //! wall clock leaves ages in doubt, every remembered id counts. A new id is accepted only if it can be remembered too, since
-//! its resend would otherwise be stored twice. So the send is refused if the log's format has no ids, or if the topic is
-//! below its count and the room does not admit another.
+//! its resend would otherwise be stored twice. So the send is refused if the topic is stored in a format without ids, or
+//! if the room does not admit another. A topic that has as many ids as its window allows needs no room, because it
+//! forgets one for each new one.
 //!
 //! The log holds the ids, and the room decides when they are forgotten. This file joins the two for one topic: it reports
 //! each change to the room, and lets producers append ids without the shard only while the room gives credit.

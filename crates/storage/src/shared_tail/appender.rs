@@ -1,6 +1,5 @@
 //! A producer's access to a shared tail.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -153,15 +152,13 @@ impl Appender {
         self.sleepers = self.sleepers & !HOLD | if holds { HOLD } else { 0 };
     }
 
-    /// Follows an attempt to [undertake](super::spool::Spooler::undertake) the sender's `own` entries, the last of which it has
-    /// just appended with its wake-ups held. Returns whether the shard has to be notified before they are written.
+    /// Follows an attempt to undertake the entries up to `last`. Returns whether the shard has to be notified.
     ///
     /// Whoever takes the shard's bit from a cell has to get the entry written. An undertaking sees to that,
     /// and the bit then moves on to the next cell. So a sender that is stuck in its write delays no later entry.
     #[inline]
     #[must_use]
-    pub fn after_undertaking(&mut self, own: &Range<u64>, is_undertaken: bool) -> bool {
-        let last = own.end - 1;
+    pub(super) fn after_undertaking(&mut self, last: u64, is_undertaken: bool) -> bool {
         let has_duty = self.sleepers & SHARD != 0;
         self.sleepers &= !SHARD;
         let pass_on = |buffer: &EntryBuf| {

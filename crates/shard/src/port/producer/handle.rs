@@ -359,7 +359,7 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         };
         let mut needs_notice = false;
         if let Some((spooler, own)) = own.filter(|(it, own)| it.may_write(own.clone())) {
-            if appender.after_undertaking(&own, spooler.undertake(own.clone())) {
+            if spooler.undertake_appended(own.clone(), appender) {
                 notify();
             }
             needs_notice = spooler.write(own.end, appender.tail(), Some(appender));

@@ -253,9 +253,8 @@ impl World {
             },
             Stage::Allowed => {
                 if let Some(appender) = &mut write.appender {
-                    let is_undertaken = spooler.undertake(own.clone());
                     self.producers[write.producer].has_appended |=
-                        appender.after_undertaking(&own, is_undertaken);
+                        spooler.undertake_appended(own, appender);
                 } else {
                     tail.note_wait(own.end);
                     spooler.undertake(own);

@@ -108,6 +108,14 @@ impl Spooler {
             .try_undertake(&self.watermark, own)
     }
 
+    /// Like [`Spooler::undertake`], if `appender` has just appended the last entry with its wake-ups held. Returns
+    /// whether the shard has to be notified before the entries are written.
+    #[inline]
+    #[must_use]
+    pub fn undertake_appended(&self, own: Range<u64>, appender: &mut Appender) -> bool {
+        appender.after_undertaking(own.end - 1, self.undertake(own))
+    }
+
     /// Returns whether the shard may be leaving an entry to its sender.
     #[must_use]
     pub fn is_undertaken(&self, entry: u64) -> bool {

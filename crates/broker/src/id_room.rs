@@ -7,10 +7,10 @@
 //! |---|---|
 //! | 59/64 | Ids are forgotten, the oldest first, if their topics have kept them for their least time. |
 //! | 60/64 | The room is *full*. The shard checks each id, and refuses those of the topic that holds the most. |
-//! | The rest | It is a reserve for the other topics. The less of it is left, the less a topic may hold to use it. |
+//! | The rest | It is headroom for the other topics. The less of it is left, the less a topic may hold to use it. |
 //!
 //! Producers append ids to shared tails without a check until the room is full. Those that the shard has not seen by
-//! then go into the reserve, and the memory of the tails' blocks limits their number.
+//! then go into the headroom, and the memory of the tails' blocks limits their number.
 
 use pelton_storage::{ClockStep, ID_MEMORY_BYTES, IdUpkeep, Log, TopicSlot};
 use slab::Slab;
@@ -175,12 +175,12 @@ impl IdRoom {
         let held = key.map_or(0, |it| self.share(it).held);
         let find_largest = || self.shares.iter().map(|it| it.1.held).max().unwrap_or(0);
         let largest = *self.largest.get_or_insert_with(find_largest);
-        // If only the largest were refused, two large topics would take turns until the reserve is gone too.
-        let (free, reserve) = (
+        // If only the largest were refused, two large topics would take turns until the headroom is gone too.
+        let (free, headroom) = (
             self.size.saturating_sub(self.used),
             self.size - self.full_from(),
         );
-        held * reserve < largest * free
+        held * headroom < largest * free
     }
 
     /// Forgets the ids that have left a topic's window. It has to follow any change of the ids or of the window.

@@ -160,7 +160,7 @@ impl Tracking {
         let (used, bytes) = self.memory();
         let limit = SharedMemoryLimit {
             bytes,
-            reserve: bytes / 2,
+            headroom: bytes / 2,
         };
         let has_room = own.active == 0 || limit.has_room(used, own.active, 0);
         if !has_room {

@@ -48,26 +48,26 @@ pub struct MemoryUse {
     pub free: u64,
 }
 
-/// A limit that topics share. Its last part is a reserve for those that hold little, so that the
+/// A limit that topics share. Its last part is headroom for those that hold little, so that the
 /// topic which uses the memory is the one that waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SharedMemoryLimit {
     /// The whole limit.
     pub bytes: u64,
     /// The part of it that is reserved.
-    pub reserve: u64,
+    pub headroom: u64,
 }
 
 impl SharedMemoryLimit {
     /// Returns whether a topic may add `bytes`, if it holds `held` of the `used` bytes.
     ///
-    /// A topic may use the reserve while it then holds at most a quarter of what stays free.
+    /// A topic may use the headroom while it then holds at most a quarter of what stays free.
     ///
-    /// A topic that holds nothing may exceed the limit by one entry while the reserve is untouched,
+    /// A topic that holds nothing may exceed the limit by one entry while the headroom is untouched,
     /// so an entry of any size passes eventually.
     #[must_use]
     pub fn has_room(self, used: u64, held: u64, bytes: u64) -> bool {
-        let (open, after) = (self.bytes - self.reserve, used.saturating_add(bytes));
+        let (open, after) = (self.bytes - self.headroom, used.saturating_add(bytes));
         match self.bytes.checked_sub(after) {
             _ if after <= open || (held == 0 && used <= open) => true,
             Some(free) => held == 0 || held + bytes <= free / 4,
@@ -83,7 +83,7 @@ pub struct BacklogLimit(pub u64);
 impl BacklogLimit {
     /// The last part, which is kept for topics that hold little.
     #[must_use]
-    pub fn reserve(self) -> u64 {
+    pub fn headroom(self) -> u64 {
         self.0 / 8
     }
 
@@ -91,14 +91,14 @@ impl BacklogLimit {
     /// to take a new key.
     #[must_use]
     pub fn open(self) -> u64 {
-        self.0 - self.reserve()
+        self.0 - self.headroom()
     }
 
-    /// The most payload that jobs may queue for their own workers. It includes half of the reserve, so that jobs can
+    /// The most payload that jobs may queue for their own workers. It includes half of the headroom, so that jobs can
     /// still end once plain sends have filled the rest, and other topics go on once follow-ups have.
     #[must_use]
     pub fn follow_ups(self) -> u64 {
-        self.0 - self.reserve() / 2
+        self.0 - self.headroom() / 2
     }
 
     /// The [overdraft](MemoryLimits::overdraft_bytes) that goes with this limit.
@@ -111,7 +111,7 @@ impl BacklogLimit {
     pub(crate) fn with_overdraft(self, overdraft: u64) -> SharedMemoryLimit {
         SharedMemoryLimit {
             bytes: self.0.saturating_add(overdraft),
-            reserve: overdraft / 4,
+            headroom: overdraft / 4,
         }
     }
 
@@ -120,7 +120,7 @@ impl BacklogLimit {
     pub fn shared(self) -> SharedMemoryLimit {
         SharedMemoryLimit {
             bytes: self.0,
-            reserve: self.reserve(),
+            headroom: self.headroom(),
         }
     }
 
@@ -158,7 +158,7 @@ impl BacklogLimit {
 
     /// What a consumer that has acked everything may add to [`BacklogLimit::deliveries`]. The rest of the
     /// backlog can become lent too, so this lies above it.
-    pub(crate) fn deliveries_reserve(self) -> u64 {
+    pub(crate) fn deliveries_headroom(self) -> u64 {
         self.0 / 8 * 5
     }
 
@@ -231,7 +231,7 @@ mod tests {
 
     const LIMIT: SharedMemoryLimit = SharedMemoryLimit {
         bytes: 8_000,
-        reserve: 1_000,
+        headroom: 1_000,
     };
 
     #[test]

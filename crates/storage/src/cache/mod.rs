@@ -705,7 +705,7 @@ impl Cache {
     }
 
     /// Reclaims dropped buffers, and returns whether a large one may be delivered.
-    pub(crate) fn admit_large_delivery(&mut self, home: Home, may_use_reserve: bool) -> bool {
+    pub(crate) fn admit_large_delivery(&mut self, home: Home, may_use_headroom: bool) -> bool {
         self.pool.sweep_lent();
         let (used, limit) = self.delivery_memory(home);
         // Buffers that were delivered in time can become lent after the limit is reached, so the
@@ -714,9 +714,9 @@ impl Cache {
             Home::Disk => (self.tail_limit.own_bytes)
                 .saturating_add(self.pool.large_read_bytes_max())
                 .saturating_add(self.held_max.floor),
-            Home::Memory => self.backlog_limit().deliveries_reserve(),
+            Home::Memory => self.backlog_limit().deliveries_headroom(),
         };
-        let has_room = used <= limit || (may_use_reserve && used - limit <= reserve);
+        let has_room = used <= limit || (may_use_headroom && used - limit <= reserve);
         self.withheld += u64::from(!has_room);
         has_room
     }

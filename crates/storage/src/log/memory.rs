@@ -169,13 +169,18 @@ impl Log {
     /// Returns whether an entry may be delivered although
     /// [memory is short](Log::is_short_for_deliveries). A small one always may. No event follows a
     /// refusal, because consumers drop their buffers without telling the log.
-    pub fn admit_delivery(&mut self, slot: TopicSlot, ordinal: u64, may_use_reserve: bool) -> bool {
+    pub fn admit_delivery(
+        &mut self,
+        slot: TopicSlot,
+        ordinal: u64,
+        may_use_headroom: bool,
+    ) -> bool {
         let bytes = match self.topics.locate(slot, ordinal) {
             Place::Memory(buffer, _) => buffer.capacity(),
             _ => self.bytes(slot, ordinal).unwrap_or(0) as usize,
         };
         let (home, cache) = (self.home(slot), self.topics.cache_mut());
-        bytes <= LARGE_BYTES || cache.admit_large_delivery(home, may_use_reserve)
+        bytes <= LARGE_BYTES || cache.admit_large_delivery(home, may_use_headroom)
     }
 
     /// Returns the rules that apply while memory is short.

@@ -1,7 +1,7 @@
 //! Divides the process's file descriptors between the log and connections.
 //!
-//! Segments stay open, so the log's share grows with the log. Connections get what is left after a
-//! reserve for new segments and for packs, which are opened on demand.
+//! Segments stay open, so the log's share grows with the log. Connections get what is left after
+//! headroom for new segments and for packs, which are opened on demand.
 //!
 //! A program may rely on its soft limit, because `select` corrupts memory with a descriptor above
 //! 1,023. So only the server raises that limit in advance. A log does so when it runs short.
@@ -123,14 +123,14 @@ impl DescriptorBudget {
 
     /// Descriptors kept free for new segments.
     #[must_use]
-    pub fn reserve(self) -> u64 {
+    pub fn headroom(self) -> u64 {
         (self.limit / 8).clamp(8 * self.shards, 256 * self.shards)
     }
 
-    /// The limit of packs that one shard keeps open. They take at most half of the reserve.
+    /// The limit of packs that one shard keeps open. They take at most half of the headroom.
     #[must_use]
     pub fn open_packs(self) -> usize {
-        (self.reserve() / self.shards / 4) as usize
+        (self.headroom() / self.shards / 4) as usize
     }
 
     /// The limit of concurrent admin connections.
@@ -143,7 +143,7 @@ impl DescriptorBudget {
     #[must_use]
     pub fn connections(self) -> u64 {
         let admin = self.admin_connections() as u64;
-        let fixed = PER_PROCESS + PER_SHARD * self.shards + admin + self.reserve();
+        let fixed = PER_PROCESS + PER_SHARD * self.shards + admin + self.headroom();
         let used = fixed + HELD.load(Ordering::Relaxed);
         // However large the log is, some consumers must be able to connect and drain it.
         self.limit.saturating_sub(used).max(admin)

@@ -128,7 +128,7 @@ impl Sweeper {
         if topic.info.durability != Durability::Memory {
             return;
         }
-        // A topic within its reserve would free nothing for the others.
+        // A topic within its headroom would free nothing for the others.
         let passed = Passed::find(topic.subs_in(subs), &cx.log);
         let Some(passed) = passed.filter(|_| !topic.is_within_reserve(subs, &cx.log)) else {
             return;

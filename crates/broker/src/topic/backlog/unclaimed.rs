@@ -168,7 +168,7 @@ impl Unclaimed {
         if topic.durability == Durability::Memory {
             self.recharge(topic, cx);
             let share = cx.log.backlog_max().unclaimed();
-            return (share.bytes - share.reserve).saturating_sub(cx.log.unclaimed_bytes());
+            return (share.bytes - share.headroom).saturating_sub(cx.log.unclaimed_bytes());
         }
         let (_, appended) = cx.log.appended(topic.slot);
         if appended >= self.recount_at {
@@ -179,7 +179,7 @@ impl Unclaimed {
         self.full_at - appended
     }
 
-    /// One entry may cross the bound of a stored topic. Memory topics that hold little may use a reserve,
+    /// One entry may cross the bound of a stored topic. Memory topics that hold little may use headroom,
     /// so that one which nobody reads does not stop those that have readers.
     #[cold]
     fn fits_at_bound(&mut self, topic: &TopicInfo, bytes: usize, cx: &mut Ctx) -> bool {

@@ -46,7 +46,7 @@ impl Topic {
             // The first in line may be waiting for the job that has sent this follow-up.
             _ if producer.passes_quota(entry) => true,
             Room::Quota => !producer.waits_at_quota(),
-            // The first in line is too large for the reserve, and waits for the acks of another topic. This
+            // The first in line is too large for the headroom, and waits for the acks of another topic. This
             // entry may be the reply or the output that has to precede those acks.
             Room::Memory => self.is_empty(&cx.log),
             Room::View => true,
@@ -87,5 +87,5 @@ fn lets_backlog_drain((room, since_ns): (Room, u64), slot: TopicSlot, cx: &Ctx) 
         && !cx.scheduler.is_idle()
         && cx.now.mono_ns < since_ns.saturating_add(DRAIN_NS_MAX)
         && has_long_backlog(slot, &cx.log)
-        && cx.log.backlog_memory().0 + limit.reserve() >= limit.open()
+        && cx.log.backlog_memory().0 + limit.headroom() >= limit.open()
 }

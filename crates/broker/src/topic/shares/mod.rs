@@ -114,7 +114,7 @@ impl Census {
         if let Some(Chunk { id: 1.., .. }) = Chunk::read(entry.properties) {
             return self.limit.shared().has_room(self.lossless, held, bytes);
         }
-        // Lossy backlogs overdraw to get their share. That must not use up the reserve, or one full
+        // Lossy backlogs overdraw to get their share. That must not use up the headroom, or one full
         // queue would stop the topics that take its replies.
         let others = self.lent + self.unclaimed + self.views;
         let room = self.limit.open().saturating_sub(self.lossless + others);
@@ -136,9 +136,9 @@ impl Census {
     }
 }
 
-/// Returns whether a topic holds about as much as the reserve would ever let it have, or more.
+/// Returns whether a topic holds about as much as the headroom would ever let it have, or more.
 pub(super) fn has_long_backlog(slot: TopicSlot, log: &Log) -> bool {
-    log.memory_bytes_of(slot) > log.backlog_max().reserve() / 8
+    log.memory_bytes_of(slot) > log.backlog_max().headroom() / 8
 }
 
 impl Topics {
@@ -196,7 +196,7 @@ impl Topics {
             || match origin {
                 Origin::Send => false,
                 Origin::Output => is_drained,
-                // Plain sends to the other topics of the cycle can fill the reserve, but not the overdraft.
+                // Plain sends to the other topics of the cycle can fill the headroom, but not the overdraft.
                 Origin::Cycle => census.may_overdraw(held, bytes),
                 Origin::FollowUp => {
                     let lossless = topic.subs_in(subs).filter(|it| it.is_lossless());

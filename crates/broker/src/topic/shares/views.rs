@@ -34,7 +34,7 @@ impl Topics {
         let size = condensed_bytes(1, entry.payload_bytes() as u64);
         // Lossless backlogs have memory that a growing view would take, and acks can free it. But those acks
         // may be waiting for an output.
-        let is_crowded = !is_output && census.lossless > census.limit.reserve() && {
+        let is_crowded = !is_output && census.lossless > census.limit.headroom() && {
             let held = topic.lossless_bytes(subs, &cx.log) + subs[view].value_bytes(&cx.log);
             !(census.limit.shared()).has_room(census.lossless + census.values, held, size)
         };

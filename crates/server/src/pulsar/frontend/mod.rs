@@ -221,7 +221,7 @@ impl PulsarFrontend {
                 self.close(key, &CloseReason::ProbeTimeout);
             }
         }
-        // Small segments can use up the reserve between two ticks.
+        // Small segments can use up the headroom between two ticks.
         let allowed = self.descriptors.connections();
         if allowed < std::mem::replace(&mut self.allowed_connections, allowed) {
             self.shed();
@@ -416,9 +416,9 @@ impl PulsarFrontend {
         self.cx.shared.counters.descriptors()
     }
 
-    /// Closes connections, idle and newest first, when the log has grown into its descriptor reserve.
+    /// Closes connections, idle and newest first, when the log has grown into its descriptor headroom.
     fn shed(&mut self) {
-        let (allowed, reserve) = (self.descriptors.connections(), self.descriptors.reserve());
+        let (allowed, headroom) = (self.descriptors.connections(), self.descriptors.headroom());
         if self.open_on_all_shards() <= allowed {
             return;
         }
@@ -427,7 +427,7 @@ impl PulsarFrontend {
         candidates.sort_unstable_by_key(|&(active, busy, id)| (active, busy, Reverse(id.serial)));
         for (is_active, _, id) in candidates {
             // The margin gives other shards time to close their idle connections first.
-            let margin = if is_active { reserve / 2 } else { 0 };
+            let margin = if is_active { headroom / 2 } else { 0 };
             if self.open_on_all_shards() <= allowed + margin {
                 break;
             }
@@ -435,7 +435,7 @@ impl PulsarFrontend {
         }
         // The relay does not know which connections are idle.
         if let Some(relay) = &self.relay {
-            relay.shed(allowed + reserve / 2);
+            relay.shed(allowed + headroom / 2);
         }
     }
 

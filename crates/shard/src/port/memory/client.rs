@@ -80,15 +80,15 @@ pub struct ClientMemory {
 
 impl ClientMemory {
     pub(crate) fn new(budget: Budget) -> Arc<ClientMemory> {
-        let reserve = budget.queue_bytes / 4;
-        // A blocked topic may hold one entry of any size, which must leave the reserve untouched.
+        let headroom = budget.queue_bytes / 4;
+        // A blocked topic may hold one entry of any size, which must leave the headroom untouched.
         let largest = capacity_for(budget.entry_bytes as usize + LARGE_PADDING_MAX);
-        let open = (budget.queue_bytes - reserve).max(largest);
+        let open = (budget.queue_bytes - headroom).max(largest);
         Arc::new(ClientMemory {
             budget,
             queue_limit: SharedMemoryLimit {
-                bytes: open + reserve,
-                reserve,
+                bytes: open + headroom,
+                headroom,
             },
             reserved: AtomicU64::new(0),
             input: AtomicU64::new(0),

@@ -15,7 +15,7 @@ from pathlib import Path
 
 SLACK_PERCENT = 2
 HEADER = """\
-# Bytes of machine code in each crate, with Rust 1.95 and the `release` profile on x86-64. `.ci/run sizes` fails at 2% more.
+# Bytes of machine code in each crate, with Rust 1.100 and the `release` profile on x86-64. `.ci/run sizes` fails at 2% more.
 # `PELTON_UPDATE_SIZES=1 .ci/run sizes` writes this file. Explain any rise in its commit message.
 """
 

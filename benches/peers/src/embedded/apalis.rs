@@ -1,6 +1,6 @@
 //! The job framework apalis on SQLite, set up as its event-driven worker, with raw bytes for JSON.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{io, thread};
@@ -80,6 +80,8 @@ async fn connect(trial: &Trial<'_>) -> Result<SqlitePool> {
     let pool = pool.test_before_acquire(false);
     let pool = pool.connect_with(options.create_if_missing(true)).await?;
     SqliteStorage::migrations().run(&pool).await?;
+    // With this index of the jobs by their worker, SQLite answers an ack by visiting all finished jobs.
+    sqlx::query("DROP INDEX LIdx").execute(&pool).await?;
     Ok(pool)
 }
 
@@ -106,16 +108,12 @@ pub fn run(trial: &Trial<'_>) -> Result<Round> {
     let worker =
         runtime.spawn(async move { worker.await.inspect_err(|_| *ended.callback() = None) });
 
-    let (group, is_analyzed) = (Group::default(), AtomicBool::new(false));
+    let group = Group::default();
     let storage = Mutex::new(storage);
     let push = |first: u64, jobs: &[Job]| {
         // The jobs of one fetch run in any order, so an end marker waits for all before it.
         let is_end = is_end_marker(&jobs[0]);
         handler.wait_until_handled(first.saturating_sub(if is_end { 0 } else { BACKLOG }))?;
-        // Without statistics, SQLite can answer an ack by scanning all finished jobs.
-        if (is_end || first >= 2 * BACKLOG) && !is_analyzed.swap(true, Ordering::Relaxed) {
-            runtime.block_on(sqlx::query("ANALYZE").execute(pool))?;
-        }
         let mut storage = storage.lock().expect("no sender panics");
         runtime.block_on(storage.push_bulk(jobs.iter().map(|it| it.to_vec()).collect()))?;
         Ok(wake.unbounded_send(())?)

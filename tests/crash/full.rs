@@ -49,22 +49,27 @@ fn space(root: &Path) -> (u64, u64) {
     (numbers[0] * numbers[1], numbers[0] * numbers[2])
 }
 
-/// Leaves `room_bytes` outside the margin.
+/// Leaves `room_bytes` outside the margin, and at most 64 KiB more.
+///
+/// btrfs takes space for metadata when it fills up, so the disk is filled once first. That balloon cannot be cut
+/// to size, because btrfs frees no part of an extent. A new one grows in steps that halve.
 pub(crate) fn fill_except(root: &Path, room_bytes: u64) {
-    sync(root);
-    let (total, free) = space(root);
-    let balloon = std::fs::OpenOptions::new().write(true).open(fill(root));
-    let balloon = balloon.expect("it exists");
-    // Root can also fill the blocks that ext4 reserves for it, which do not count as free.
-    let mut bytes = balloon.metadata().expect("it exists").len().min(free);
-    let wanted = room_bytes + total / 20;
-    let mut missing = wanted;
-    // btrfs may have set space aside for metadata while it was filled, so one step can leave too little.
-    while missing >= 1 << 20 {
-        bytes -= missing;
-        balloon.set_len(bytes).expect("it shrinks");
+    let balloon = fill(root);
+    std::fs::write(&balloon, []).expect("it is emptied");
+    let mut bytes = 0;
+    loop {
         sync(root);
-        missing = wanted.saturating_sub(space(root).1);
+        let (total, free) = space(root);
+        let excess = free.saturating_sub(room_bytes + total / 20);
+        if excess <= 64 << 10 {
+            return;
+        }
+        // After a write, XFS would hold further space for a while.
+        let step = (excess / 2).next_multiple_of(4_096);
+        let mut grow = Command::new("fallocate");
+        grow.args([format!("--offset={bytes}"), format!("--length={step}")]);
+        assert!(grow.arg(&balloon).status().expect("it runs").success());
+        bytes += step;
     }
 }
 

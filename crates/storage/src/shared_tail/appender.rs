@@ -154,8 +154,8 @@ impl Appender {
 
     /// Follows an attempt to undertake the entries up to `last`. Returns whether the shard has to be notified.
     ///
-    /// Whoever takes the shard's bit from a cell has to get the entry written. An undertaking sees to that,
-    /// and the bit then moves on to the next cell. So a sender that is stuck in its write delays no later entry.
+    /// An appender that clears the shard's wake-up bit in a cell must wake the shard or write the entry itself. If it
+    /// will write, it sets the bit in the next cell. So a sender that is stuck in its write delays no later entry.
     #[inline]
     #[must_use]
     pub(super) fn after_undertaking(&mut self, last: u64, is_undertaken: bool) -> bool {

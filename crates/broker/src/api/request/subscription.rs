@@ -96,7 +96,7 @@ pub enum SubscriptionOp {
     RetryNow(Retries),
 }
 
-/// What a [`SubscriptionOp::Seek`] does about gaps, and about the entries before its target.
+/// The mode of a [`SubscriptionOp::Seek`]: whether a gap fails it, and whether it acks the entries before its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeekKind {
     /// Skips the gaps after the target.

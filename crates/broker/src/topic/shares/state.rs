@@ -1,11 +1,11 @@
-//! What a shard remembers from one census to the next.
+//! The state of a shard's memory shares: the cached room for lossy subscriptions, and two warnings.
 
 use crate::warning::Warner;
 
 #[derive(Debug, Default)]
 pub(in crate::topic) struct Shares {
-    /// What was left of the lossy share at the last census, less what feeds have overdrawn since. It spares
-    /// most of their entries a census, which visits every feed.
+    /// The free bytes of the lossy share at the last census, less the bytes that feeds have overdrawn since. A census
+    /// visits every feed, so most of their entries are checked against this instead.
     pub(super) lossy_room: u64,
     pub(super) newest_dropped: Warner,
     pub(super) view_full: Warner,

@@ -111,7 +111,7 @@ pub struct SharedConsumer {
     seat: WorkerSeat,
     /// The entries that this clone has taken, wrapping.
     pub(super) taken: u32,
-    /// What `taken` was when it last wanted to know whether the pool is drained.
+    /// The value of `taken` at the last call of `is_drained`.
     taken_at_question: u32,
     is_waiting: bool,
     /// Whether it has been used for a blocking receive.

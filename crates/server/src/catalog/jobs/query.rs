@@ -1,4 +1,4 @@
-//! What a topic's home asks the shards that hold its partitions.
+//! The queries from a topic's home to the shards that hold its partitions.
 
 use serde::{Deserialize, Serialize};
 

@@ -38,6 +38,12 @@ pub(crate) enum Refusal {
     Full,
 }
 
+/// Collects the sends of a worker's job, so that its ack can wait for them.
+pub(crate) trait Outputs: Any + Send + Sync {
+    /// Forgets a failed send, whose error the job has read. `turn` is that of its receipt.
+    fn forget(&self, turn: (usize, u64));
+}
+
 struct Watched {
     /// One for each pool of the worker.
     watches: Box<[JobWatch]>,
@@ -46,8 +52,8 @@ struct Watched {
     on_refusal: Box<dyn Fn(Refusal) + Send + Sync>,
     routes: Arc<Routes>,
     recent_routes: Vec<Arc<Route>>,
-    /// The collector of receipts. Producers define it, and they depend on this module.
-    outputs: Arc<dyn Any + Send + Sync>,
+    /// Producers define its type, and they depend on this module.
+    outputs: Arc<dyn Outputs>,
 }
 
 impl Watched {
@@ -84,7 +90,7 @@ impl JobSends {
         watches: Box<[JobWatch]>,
         engine_id: u32,
         routes: Arc<Routes>,
-        outputs: Arc<dyn Any + Send + Sync>,
+        outputs: Arc<dyn Outputs>,
         on_refusal: impl Fn(Refusal) + Send + Sync + 'static,
     ) -> JobSends {
         JobSends(Some(Watched {
@@ -141,8 +147,13 @@ pub(crate) fn route_to(engine_id: u32, topic: &str) -> Option<Arc<Route>> {
 }
 
 /// Passes the collector of the job on this thread to `access`, if there is one.
-pub(crate) fn with_outputs<T: Any>(access: impl FnOnce(&T)) {
-    with_worker(|it| access(it.outputs.downcast_ref().expect("all have one type")));
+pub(crate) fn with_outputs<T: Outputs>(access: impl FnOnce(&T)) {
+    with_worker(|it| access(<dyn Any>::downcast_ref(&*it.outputs).expect("all have one type")));
+}
+
+/// Calls [`Outputs::forget`] for the job on this thread, if there is one.
+pub(crate) fn forget_output(turn: (usize, u64)) {
+    with_worker(|it| it.outputs.forget(turn));
 }
 
 /// Records that the job on this thread, if there is one, waits for a producer of the given engine.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Producer, Receipt};
-use crate::job_sends::{self, Outstanding, Route};
+use crate::job_sends::{self, Outputs, Outstanding, Route};
 use crate::port::ProducerSignal;
 use crate::shed::push_shedding;
 use crate::unsynced::{Unsynced, WrittenTopic};
@@ -68,15 +68,13 @@ pub(super) fn record_written(topic: WrittenTopic) {
     }
 }
 
-impl Receipt {
-    /// Leaves a failed send to the job on this thread, which has read the error from this receipt.
-    #[cold]
-    pub(super) fn leave_to_job(&self) {
-        update(|it| it.sent.retain(|it| !it.receipt.is_same(self)));
+impl Outputs for JobOutputs {
+    fn forget(&self, turn: (usize, u64)) {
+        self.add(|it| it.sent.retain(|it| it.receipt.turn() != Some(turn)));
     }
 }
 
-/// Like [`Receipt::leave_to_job`], for the sends of a producer whose flush has failed.
+/// Like [`Outputs::forget`], for the sends of a producer whose flush has failed.
 #[cold]
 pub(super) fn forget_flushed(producer: &Arc<ProducerSignal>) {
     let producer = Arc::as_ptr(producer).addr();

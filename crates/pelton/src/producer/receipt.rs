@@ -334,6 +334,12 @@ impl Receipt {
         }
     }
 
+    /// Leaves a failed send to the job on this thread, which has read the error from this receipt.
+    #[cold]
+    fn leave_to_job(&self) {
+        self.turn().into_iter().for_each(job_sends::forget_output);
+    }
+
     pub(crate) fn poll_result(
         &self,
         waker: Option<&Waker>,

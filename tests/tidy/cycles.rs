@@ -15,18 +15,15 @@ type Edges = BTreeSet<(String, String)>;
 
 #[test]
 fn top_level_modules_have_no_import_cycle() {
-    let sources = sources();
+    let all = file_edges(&sources());
     for name in LAYERED {
-        let mut edges = Edges::new();
-        for source in sources.iter().filter(|it| !it.path.contains("/tests")) {
-            let Some(path) = source.path.strip_prefix(&format!("crates/{name}/src/")) else {
-                continue;
-            };
-            let from = path.split(['/', '.']).next().unwrap();
-            let code = code_only(&source.text);
-            let others = imports(without_tests(&code)).filter(|to| *to != from);
-            edges.extend(others.map(|to| (from.to_owned(), to.to_owned())));
-        }
+        let folder = format!("crates/{name}/src/");
+        let top = |file: &String| {
+            let top = file.strip_prefix(&folder)?.split(['/', '.']).next()?;
+            Some(top.to_owned())
+        };
+        let edges = all.iter().filter_map(|(from, to)| top(from).zip(top(to)));
+        let edges = Edges::from_iter(edges.filter(|(from, to)| from != to));
         assert!(edges.len() > 10, "too few imports found in {name}");
         expect_none(&cyclic(edges), &format!("import cycle in {name}:"));
     }
@@ -201,24 +198,6 @@ fn spelled_paths(code: &str) -> Vec<Vec<&str>> {
     paths
 }
 
-/// Returns the first segment of each `crate::` path, including those in a group.
-fn imports(code: &str) -> impl Iterator<Item = &str> {
-    code.split("crate::").skip(1).flat_map(|path| {
-        let (mut starts, mut depth) = (vec![0], 0);
-        for (at, c) in path.char_indices() {
-            depth += i32::from(c == '{') - i32::from(c == '}');
-            match (depth, c) {
-                (0, _) => break,
-                (1, ',') if !path[at + 1..].trim_start().starts_with('}') => starts.push(at),
-                _ => {}
-            }
-        }
-        starts
-            .into_iter()
-            .filter_map(move |at| Some(words(&path[at..]).next()?.0))
-    })
-}
-
 /// Returns the edges that are on or between cycles.
 fn cyclic(mut edges: Edges) -> Vec<String> {
     loop {
@@ -234,7 +213,6 @@ fn cyclic(mut edges: Edges) -> Vec<String> {
 #[test]
 fn grouped_imports_and_cycles_are_found() {
     let code = "use crate::{a::{X, Y}, b,\n}; fn f() { crate::c::g(x, y) }";
-    assert_eq!(Vec::from_iter(imports(code)), ["a", "b", "c"]);
     let paths = used_names(code);
     let paths = Vec::from_iter(paths.iter().map(|(_, path)| path.join("::")));
     assert_eq!(paths, ["crate::a::X", "crate::a::Y", "crate::b"]);

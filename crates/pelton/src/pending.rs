@@ -308,6 +308,13 @@ impl<T> Drop for Pending<T> {
     }
 }
 
+/// [`Pending::wait`] fails with itself on a thread that runs a shard. This drops it.
+impl<T> From<Pending<T>> for Error {
+    fn from(_: Pending<T>) -> Error {
+        Error::wait_would_deadlock()
+    }
+}
+
 // No field is structurally pinned.
 impl<T> Unpin for Pending<T> {}
 

@@ -10,7 +10,6 @@ use super::{
     DecodeError, Error, OpenError, ParsePositionError, QUEUE_FULL, ReceiptError, RecvError,
     ReplyError, SendError, StageError, StoreError, TrySendError, WorkersError, WriteError,
 };
-use crate::Pending;
 
 /// Implements the conversion for each listed type, from an expression that gives the kind.
 macro_rules! convert {
@@ -85,10 +84,10 @@ impl<T> From<TrySendError<T>> for Error {
     }
 }
 
-/// [`Pending::wait`] fails with itself on a thread that runs a shard. This drops it.
-impl<T> From<Pending<T>> for Error {
+impl Error {
+    /// Returns the error of a wait for a request on a thread that runs a shard.
     #[cold]
-    fn from(_: Pending<T>) -> Error {
+    pub(crate) fn wait_would_deadlock() -> Error {
         let text = format!("waiting for a request would deadlock: {WOULD_DEADLOCK}");
         Error::new(Kind::WouldBlock, text)
     }

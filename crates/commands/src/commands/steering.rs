@@ -1,7 +1,7 @@
 //! `pelton subscriptions pause`, `resume`, `retry-now` and the limits of a key, on a server or in a running program.
 
 use pelton::Position;
-use pelton_control::protocol::Request;
+use pelton_control::protocol::{Request, check_one_partition};
 use pelton_load::units;
 use pelton_shard::broker::{KeyChange, Pause};
 use serde::Deserialize;
@@ -78,12 +78,8 @@ fn apply(on: &Steered, request: &Request, done: &str) -> Result<(), CliError> {
 fn retry_now(on: &Steered, key: Option<&str>, id: Option<Position>) -> Result<(), CliError> {
     let source = Source::new(&on.source)?;
     let members = source.members(&on.topic)?;
-    if let (Some(_), [first, _, ..]) = (id, &members[..]) {
-        return Err(CliError::Usage(format!(
-            "{} has {} partitions, and an id belongs to one; name it, such as {first}",
-            on.topic,
-            members.len()
-        )));
+    if id.is_some() {
+        check_one_partition(&on.topic, &members, "an id").map_err(CliError::Usage)?;
     }
     let mut retried = 0;
     for topic in members {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pelton::Position;
 use pelton::threading::Clock;
 use pelton_client::{Admin, ClientError, Method, path_segment, topic_path};
-use pelton_control::protocol::{Past, Request};
+use pelton_control::protocol::{Past, Request, check_one_partition};
 use pelton_wire::{TopicName, partition_name};
 use serde_json::{Value, json};
 
@@ -158,16 +158,12 @@ fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
     let name = &on.subscription;
     let targets = match (change.scope, partition_count(&admin, &topic)?) {
         (Scope::Topic, _) | (_, 0) => vec![topic.to_string()],
-        (Scope::EachPartition, count) => (0..count)
-            .map(|index| partition_name(topic, index))
-            .collect(),
-        (Scope::OnePartition, count) => {
-            return Err(CliError::Usage(format!(
-                "{topic} has {count} partitions, and an id or a count belongs to one; name it, such as {}",
-                partition_name(topic, 0)
-            )));
-        }
+        (_, count) => Vec::from_iter((0..count).map(|index| partition_name(topic, index))),
     };
+    if change.scope == Scope::OnePartition {
+        check_one_partition(&topic.to_string(), &targets, "an id or a count")
+            .map_err(CliError::Usage)?;
+    }
     if let Some(id) = change.id {
         check_not_past_end(&admin, &topic, id)?;
     }

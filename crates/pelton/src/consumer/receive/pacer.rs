@@ -1,10 +1,10 @@
-//! Keeps a consumer a little behind a fast producer.
+//! Keeps a consumer, or a worker of a pool, a little behind a fast producer.
 //!
 //! Polling a shared tail takes the cache lines that the producer is about to write, which can slow a
 //! stream to a third. So blocking receives, `try_recv_message` and `try_for_each` leave the tail alone for a
 //! moment after a long run. Lone messages cause a pause only just after such a run.
 //!
-//! Without this, the scene `plain.stream` is slower.
+//! Without this, the scenes `plain.stream` and `pool.recipe` are slower.
 
 use crate::Clock;
 use crate::wait::Waiter;
@@ -46,7 +46,7 @@ impl Pacer {
 
     /// Records a leased run. `is_last` returns whether it was all that the tail had.
     #[inline(always)]
-    pub(super) fn record_run(&mut self, entries: u32, is_last: impl FnOnce() -> bool) {
+    pub(in crate::consumer) fn record_run(&mut self, entries: u32, is_last: impl FnOnce() -> bool) {
         self.until_ns = 0;
         if (entries > 1 || self.pauses_left > 0) && is_last() {
             self.record_last_run(entries);
@@ -66,7 +66,7 @@ impl Pacer {
     }
 
     #[inline(always)]
-    pub(super) fn is_due(&self) -> bool {
+    pub(in crate::consumer) fn is_due(&self) -> bool {
         self.until_ns != 0
     }
 

@@ -15,6 +15,7 @@ use super::deliveries::messages::{MessageStream, iterate};
 use super::deliveries::tally::Tally;
 use super::position::Cursor;
 use super::receive::key_check::KeyCheck;
+use super::receive::pacer::Pacer;
 use super::{Delivery, IntoMessages, ReceivedMessage};
 use crate::SeekTo;
 use crate::coop::Coop;
@@ -113,6 +114,9 @@ pub struct SharedConsumer {
     pub(super) taken: u32,
     /// The value of `taken` at the last call of `is_drained`.
     taken_at_question: u32,
+    /// The value of `taken` when it last found the shared tail empty.
+    taken_at_end: u32,
+    pacer: Pacer,
     is_waiting: bool,
     /// Whether it has been used for a blocking receive.
     is_blocking: bool,
@@ -140,6 +144,8 @@ impl SharedConsumer {
             seat: parts.workers.join(),
             taken: 0,
             taken_at_question: 0,
+            taken_at_end: 0,
+            pacer: Pacer::new(),
             is_waiting: false,
             is_blocking: false,
             will_sleep: false,

@@ -28,11 +28,25 @@ impl SharedConsumer {
                     && !self.parts.workers.is_stopped()
                     && self.batch.is_none() =>
             {
-                let held = only.take_plain(&self.seat)?;
+                let Some(held) = only.take_plain(&self.seat) else {
+                    if only.is_caught_up() {
+                        self.end_run();
+                    }
+                    return None;
+                };
                 self.taken = self.taken.wrapping_add(1);
                 Some(held)
             }
             _ => None,
+        }
+    }
+
+    /// Tells the pacer how many entries this clone has taken since it last found the shared tail empty.
+    #[inline]
+    fn end_run(&mut self) {
+        let before = std::mem::replace(&mut self.taken_at_end, self.taken);
+        if before != self.taken {
+            (self.pacer).record_run(self.taken.wrapping_sub(before), || true);
         }
     }
 
@@ -306,6 +320,11 @@ impl SharedConsumer {
         take: Take<T>,
     ) -> Option<Result<T, RecvError>> {
         self.expect_blocking();
+        if self.pacer.is_due() {
+            // The pause is no part of the last job's time.
+            self.clear_job();
+            self.pacer.pause(&self.waiter);
+        }
         if let Some(found) = take(self) {
             return Some(found);
         }

@@ -282,6 +282,12 @@ impl Taker {
         }
     }
 
+    /// Returns whether a take that has just failed has found the shared tail empty.
+    #[inline]
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.is_caught_up
+    }
+
     /// Returns the attempts that the entry of the last take had used before.
     #[inline]
     pub(super) fn used_attempts(&self) -> u32 {

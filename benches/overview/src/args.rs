@@ -10,8 +10,8 @@ Shows Pelton's dispatch at work, and compares topics with crossbeam channels.
 Usage: pelton-overview [SCENE... [OPTIONS]]
 
 Without arguments, it prints an overview after 30 s. A SCENE is a name such as
-parked or plain.wake, the beginning of a name, or all. Scenes other than parked
-and spinning need a build with --features all-scenes.
+parked or plain.wake, the beginning of a name, or all. Scenes need a build with
+--features all-scenes.
 
   --list         Lists the scenes
   --rounds N     Paired rounds of each scene (default: 5)

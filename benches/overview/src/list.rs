@@ -20,12 +20,12 @@ const STREAM: Measure = Measure::STREAM;
 const WAKE: Measure = Measure::paced(1_000, 200);
 const PACED: Measure = Measure::paced(100_000, 200);
 
-/// Returns the scenes, in the order of the table. Without the feature `all-scenes`, these are only
-/// the groups `parked` and `spinning`.
+/// Returns the scenes, in the order of the table. Without the feature `all-scenes`, there are none.
 #[must_use]
 pub fn scenes() -> Vec<Scene> {
-    let mut scenes = Vec::from(headline::scenes());
+    let mut scenes = Vec::new();
     if cfg!(feature = "all-scenes") {
+        scenes.extend(headline::scenes());
         scenes.extend(basic_streams());
         scenes.extend(others());
     }

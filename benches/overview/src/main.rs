@@ -48,6 +48,9 @@ fn run(command: Command) -> Result<(), Box<dyn Error>> {
             write!(out, "{}", summary(&watch)?)?;
         }
         Command::Help => writeln!(out, "{USAGE}")?,
+        _ if scenes().is_empty() => {
+            return Err("this build has no scenes; add --features all-scenes".into());
+        }
         Command::List => {
             for scene in scenes() {
                 writeln!(out, "{}", scene.name())?;

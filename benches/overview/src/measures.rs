@@ -7,7 +7,7 @@ use pelton::threading::Clock;
 use pelton_metrics::Histogram;
 
 use crate::callback::Called;
-use crate::checks::{Check, END, InOrder, OnceEach, Record, due_ns, sequence};
+use crate::checks::{Check, END, InOrder, Record, due_ns, sequence};
 use crate::pace::{Arrivals, Pace};
 use crate::peers::{self, Like, Wait};
 use crate::probe::{History, Probe, Step};
@@ -351,9 +351,9 @@ impl Measure {
         self.run::<BYTES, InOrder<BYTES>>(setup, Queue::from_sender(sender, called))
     }
 
-    /// Like [`Measure::on_callback`], for a job queue. It can have several senders and can reorder
-    /// its jobs. Every measure follows a warm-up, because such a queue may prepare its files lazily.
-    pub fn on_job_queue<const BYTES: usize>(
+    /// Like [`Measure::run`], for a job queue. Every measure follows a warm-up, because such a queue may
+    /// prepare its files lazily.
+    pub(crate) fn on_job_queue<const BYTES: usize, K: Check>(
         self,
         setup: &Setup,
         mut queue: Queue<impl Sender<BYTES>, impl Receivers>,
@@ -361,9 +361,9 @@ impl Measure {
         // A stream has its own warm-up.
         if !matches!(self, Measure::Stream(_)) {
             let length = Length::Ns(setup.scaled(3 * WARM_UP_NS));
-            unpaced(ends::<BYTES, OnceEach>(&mut queue), length, NO_WORK)?;
+            unpaced(ends::<BYTES, K>(&mut queue), length, NO_WORK)?;
         }
-        self.run_on(setup, ends::<BYTES, OnceEach>(&mut queue))
+        self.run_on(setup, ends::<BYTES, K>(&mut queue))
     }
 }
 

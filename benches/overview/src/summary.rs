@@ -56,7 +56,7 @@ Straight after a build, every p99 can be far higher than usual, so run it twice.
 /// If the run is stopped, the remaining rows are left out.
 ///
 /// # Errors
-/// If a scene cannot be run, or loses or repeats a message.
+/// If a scene cannot be run, or loses, repeats or reorders a message.
 pub fn summary(watch: &Watch<'_>) -> Result<String, RunError> {
     // A run that cannot have a directory fails before it has begun.
     WorkDir::new(None)?;
@@ -67,7 +67,7 @@ pub fn summary(watch: &Watch<'_>) -> Result<String, RunError> {
                 .map_err(|it| RunError::Failed(it.to_string()))?;
         }
     }
-    let verdict = format!("verdict: {GREEN}nothing lost or duplicated{PLAIN}");
+    let verdict = format!("verdict: {GREEN}nothing lost, duplicated or out of order{PLAIN}");
     let (table, host) = (table(watch)?, host());
     Ok(format!("{lines}\n{table}\n{LEGEND}\n{host}\n{verdict}\n"))
 }
@@ -97,6 +97,7 @@ fn table(watch: &Watch<'_>) -> Result<String, RunError> {
                         setup,
                         durability,
                         load,
+                        is_ordered: true,
                     })
                 })
             }));

@@ -60,7 +60,10 @@ fn it_prints_the_groups_and_rows_of_the_readme_and_leaves_no_files() {
     assert!(text.contains("\nHost: "), "{text}");
     assert!(text.lines().all(|it| it.len() <= 80), "{text}");
     assert!(text.lines().count() <= 37, "{text}");
-    assert!(text.contains("verdict: nothing lost"), "{text}");
+    assert!(
+        text.contains("verdict: nothing lost, duplicated or out of order"),
+        "{text}"
+    );
     check_mechanisms(mechanisms);
 }
 

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use pelton::Durability;
 
-use crate::{Arrivals, Called, Measure, Queue, Receivers, Result, Round, Sender, Setup, compute};
+use crate::{
+    Arrivals, Called, InOrder, Measure, OnceEach, Queue, Receivers, Result, Round, Sender, Setup,
+    compute,
+};
 
 /// The size of a job.
 pub const BYTES: usize = 128;
@@ -68,13 +71,16 @@ pub struct Trial<'a> {
     pub durability: Durability,
     /// How jobs are sent.
     pub load: Load,
+    /// Whether the jobs must arrive in the order of their sends. It applies to all queues of a table alike, because
+    /// the check has a cost.
+    pub is_ordered: bool,
 }
 
 impl Trial<'_> {
     /// Runs the load with a clone of `sender` for each thread.
     ///
     /// # Errors
-    /// If the queue fails, or loses or repeats a job.
+    /// If the queue fails, or loses, repeats or wrongly reorders a job.
     pub fn run(&self, sender: impl Sender<BYTES> + Clone, called: Called) -> Result<Round> {
         let senders = vec![sender; self.load.threads];
         self.run_on(Queue::from_senders(senders, called))
@@ -85,7 +91,11 @@ impl Trial<'_> {
     /// # Errors
     /// As for [`Trial::run`].
     pub fn run_on(&self, queue: Queue<impl Sender<BYTES>, impl Receivers>) -> Result<Round> {
-        self.load.measure.on_job_queue(self.setup, queue)
+        let (measure, setup) = (self.load.measure, self.setup);
+        match self.is_ordered {
+            true => measure.on_job_queue::<BYTES, InOrder<BYTES>>(setup, queue),
+            false => measure.on_job_queue::<BYTES, OnceEach>(setup, queue),
+        }
     }
 
     /// Returns the most jobs in one commit of a queue that could take `jobs_max`.

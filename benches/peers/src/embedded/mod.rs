@@ -75,6 +75,7 @@ pub fn scenes() -> Vec<Scene> {
             let side = |queue: Side| {
                 move |setup: &Setup| {
                     queue(&Trial {
+                        is_ordered: false,
                         setup,
                         durability,
                         load,

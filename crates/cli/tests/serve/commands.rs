@@ -351,6 +351,17 @@ fn subscriptions_are_created_moved_and_deleted_on_all_partitions() {
 }
 
 #[test]
+fn an_id_or_a_count_applies_to_the_only_partition_of_a_topic() {
+    let server = Server::start(&[]);
+    ok(&server, "topics create t --partitions 1");
+    ok(&server, "subscriptions create t s");
+    ok(&server, "subscriptions skip t s 1");
+    let why = error(&server, "subscriptions seek t s 99:0", b"");
+    let expected = "past the last message of persistent://public/default/t-partition-0";
+    assert!(why.contains(expected), "{why}");
+}
+
+#[test]
 fn a_topic_in_use_is_deleted_only_with_force() {
     let server = Server::start(&[]);
     let _client = server.backlog(SubType::Shared, 1);

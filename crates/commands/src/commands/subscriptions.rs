@@ -165,7 +165,8 @@ fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
             .map_err(CliError::Usage)?;
     }
     if let Some(id) = change.id {
-        check_not_past_end(&admin, &topic, id)?;
+        let target = TopicName::parse(&targets[0]).map_err(CliError::failed)?;
+        check_not_past_end(&admin, &target, id)?;
     }
     let verb = change.verb;
     for (done, target) in targets.iter().enumerate() {

@@ -80,12 +80,7 @@ pub fn select(mut scenes: Vec<Scene>, names: &[String]) -> Result<Vec<Scene>, Ru
             let known = Vec::from_iter(scenes.iter().map(|scene| scene.name.as_str()));
             return Err(RunError::Options {
                 why: format!("no scene is named {name:?}; there are {}", known.join(", ")),
-                remedy: match cfg!(feature = "all-scenes") {
-                    true => "give one of these, its beginning, or all",
-                    false => {
-                        "give one of these, or build with `--features all-scenes` for the others"
-                    }
-                },
+                remedy: "give one of these, its beginning, or all",
             });
         }
         selected.extend(found.into_iter().map(|scene| scene.name.clone()));

@@ -52,7 +52,7 @@ struct Watched {
     on_refusal: Box<dyn Fn(Refusal) + Send + Sync>,
     routes: Arc<Routes>,
     recent_routes: Vec<Arc<Route>>,
-    /// Producers define its type, and they depend on this module.
+    /// The collector of receipts. Producers define its type, and they depend on this module.
     outputs: Arc<dyn Outputs>,
 }
 

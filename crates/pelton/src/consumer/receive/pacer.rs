@@ -1,8 +1,10 @@
-//! Keeps a consumer, or a worker of a pool, a little behind a fast producer.
+//! Keeps a consumer a little behind a fast producer.
 //!
 //! Polling a shared tail takes the cache lines that the producer is about to write, which can slow a
 //! stream to a third. So blocking receives, `try_recv_message` and `try_for_each` leave the tail alone for a
 //! moment after a long run. Lone messages cause a pause only just after such a run.
+//!
+//! A worker of a pool pauses only in a blocking receive, and only if it takes from a single partition.
 //!
 //! Without this, the scenes `plain.stream` and `pool.recipe` are slower.
 
@@ -44,7 +46,7 @@ impl Pacer {
         }
     }
 
-    /// Records a leased run. `is_last` returns whether it was all that the tail had.
+    /// Records a run of entries. `is_last` returns whether it was all that the tail had.
     #[inline(always)]
     pub(in crate::consumer) fn record_run(&mut self, entries: u32, is_last: impl FnOnce() -> bool) {
         self.until_ns = 0;

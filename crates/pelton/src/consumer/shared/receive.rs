@@ -321,8 +321,6 @@ impl SharedConsumer {
     ) -> Option<Result<T, RecvError>> {
         self.expect_blocking();
         if self.pacer.is_due() {
-            // The pause is no part of the last job's time.
-            self.clear_job();
             self.pacer.pause(&self.waiter);
         }
         if let Some(found) = take(self) {

@@ -282,7 +282,7 @@ impl Taker {
         }
     }
 
-    /// Returns whether a take that has just failed has found the shared tail empty.
+    /// Returns whether the last take that failed under a lease found the shared tail empty.
     #[inline]
     pub(super) fn is_caught_up(&self) -> bool {
         self.is_caught_up

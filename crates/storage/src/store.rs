@@ -428,6 +428,7 @@ impl Store {
     fn check_margin(
         &mut self,
         (bytes, with_tails): (usize, usize),
+        now_ns: u64,
         events: &mut Events,
     ) -> Result<(), Refused> {
         let Some(margin) = self.margin.as_mut().filter(|it| !it.is_lent()) else {
@@ -436,7 +437,11 @@ impl Store {
         // Without some space for records, each restart would soon roll the log, and give sends a new segment.
         let for_records = self.allocator.size().current() as usize / 16;
         let fits = match margin.allowance() {
-            _ if !self.allocator.can_afford(bytes) => return Err(Refused::DiskFull),
+            // Smaller entries may still have ample room, and then nothing else would measure it again.
+            _ if !self.allocator.can_afford(bytes) => {
+                margin.measure_if_due(now_ns, &mut self.io);
+                return Err(Refused::DiskFull);
+            }
             Allowance::Ample => true,
             Allowance::LastSegment => {
                 !margin.is_refusing()
@@ -496,7 +501,7 @@ impl Store {
         if bytes > block_bytes_max(self.allocator.size().max()) {
             return Err(Refused::TooLarge);
         }
-        self.check_margin((bytes, with_tails), events)?;
+        self.check_margin((bytes, with_tails), now_ns, events)?;
         let allocator = &mut self.allocator;
         if allocator.size().holds(bytes)
             && (self.writer).has_room_for(with_tails, allocator, &self.io.segments)

@@ -307,8 +307,9 @@ impl Allocator {
             let is_short = self.count_grown_spares(segments) < self.spares_min;
             return self.jobs.is_empty() || is_short && !is_creating();
         }
+        // Only a new spare shows that a full disk has space again, so that one is tried even at the margin.
         let target = self.spares_min + usize::from(segments.active().is_none())
-            - usize::from(self.is_at_margin);
+            - usize::from(self.is_at_margin && !self.is_full());
         let ready = segments.count(SegmentState::Ready);
         // A backup delays recycling until it ends, which must not use up the spares for records.
         let is_short = || ready + 1 < self.spares_min && !is_creating();

@@ -112,14 +112,26 @@ impl Margin {
 
     /// Follows a change of the files or their entries, and measures the room if it may have changed.
     pub(crate) fn update(&mut self, segment_bytes: u64, io: &mut Io) {
-        let (usage, stats) = (io.segments.usage(), &io.stats);
-        self.assess(segment_bytes, usage);
-        let changes = stats.segments_sealed + stats.segments_created + stats.segments_unlinked;
-        let is_due = self.allowance != Allowance::Ample && io.now_ns >= self.measure_ns;
-        if !self.is_measuring && (is_due || self.measured != (usage.files, changes)) {
+        self.assess(segment_bytes, io.segments.usage());
+        if self.measured != files_and_changes(io) {
+            self.measure(io.now_ns, io);
+        } else if self.allowance != Allowance::Ample {
+            self.measure_if_due(io.now_ns, io);
+        }
+    }
+
+    /// Measures the room of a log that lacks some, unless that was done recently.
+    pub(crate) fn measure_if_due(&mut self, now_ns: u64, io: &mut Io) {
+        if now_ns >= self.measure_ns {
+            self.measure(now_ns, io);
+        }
+    }
+
+    fn measure(&mut self, now_ns: u64, io: &mut Io) {
+        if !std::mem::replace(&mut self.is_measuring, true) {
             io.ops.push(DiskOpKind::Measure);
-            (self.is_measuring, self.measured) = (true, (usage.files, changes));
-            self.measure_ns = io.now_ns.saturating_add(MEASURE_NS);
+            self.measured = files_and_changes(io);
+            self.measure_ns = now_ns.saturating_add(MEASURE_NS);
         }
     }
 
@@ -159,4 +171,11 @@ impl Margin {
         };
         self.is_refusing &= self.allowance != Allowance::Ample;
     }
+}
+
+/// Returns what [`Margin::measured`] records.
+fn files_and_changes(io: &Io) -> (u64, u64) {
+    let stats = &io.stats;
+    let changes = stats.segments_sealed + stats.segments_created + stats.segments_unlinked;
+    (io.segments.usage().files, changes)
 }

@@ -277,3 +277,54 @@ fn a_log_that_opens_at_the_margin_takes_sends_beside_a_small_pack() {
         }
     }
 }
+
+#[test]
+fn a_log_whose_disk_was_full_finds_the_space_that_others_have_freed() {
+    for seed in seeds(12, 100) {
+        let options = Options {
+            segment_bytes: SEGMENT,
+            ..Options::default()
+        };
+        // The disk is full before the log has all its spares, or at a later segment.
+        let mut disk = Disk::default();
+        (disk.files_max, disk.bytes_max) = (Some(1 + seed as usize % 6), Some(u64::MAX / 2));
+        let mut run = Run::open(disk, options, Rng(seed));
+        // A measurement shows the lack of room before or after the first refusal.
+        if seed / 6 % 2 == 0 {
+            assert!(!run.send(10_000), "seed {seed}");
+        }
+        run.world.disk.bytes_max = Some(0);
+        run.fill();
+        (run.world.disk.files_max, run.world.disk.bytes_max) = (None, Some(u64::MAX / 2));
+        // An idle shard takes a turn only at a deadline.
+        for _ in 0..10 {
+            let deadline = run.world.log.next_deadline();
+            run.world.now_ns = run.world.now_ns.max(deadline.unwrap_or(0));
+            run.world.run_until_idle();
+        }
+        assert_eq!(run.world.log.stats().disk_full, 0, "seed {seed}");
+        assert!(!run.is_at_margin() && run.send(500), "seed {seed}");
+    }
+}
+
+#[test]
+fn segments_grow_for_a_large_entry_once_others_have_freed_space() {
+    let options = Options {
+        segment_bytes: 16 * SEGMENT,
+        first_segment_bytes: SEGMENT,
+        ..Options::default()
+    };
+    let mut disk = Disk::default();
+    disk.bytes_max = Some(8 * SEGMENT);
+    let mut run = Run::open(disk, options, Rng(1));
+    assert!(run.send(1));
+    let send_large = |run: &mut Run| {
+        let result = run.world.append(run.slot, &[1; 2 * SEGMENT as usize]);
+        run.rest();
+        result.map(drop)
+    };
+    assert_eq!(send_large(&mut run), Err(Refused::DiskFull));
+    run.world.disk.bytes_max = Some(u64::MAX / 2);
+    let results = [(); 3].map(|()| send_large(&mut run));
+    assert_eq!(results[2], Ok(()), "{results:?}");
+}

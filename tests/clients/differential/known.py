@@ -76,5 +76,5 @@ def rule_for(line):
 
 def check_documented():
     page = (Path(__file__).parents[3] / "docs/internals/SERVER.md").read_text()
-    listed = set(re.findall(r"^\| `([a-z-]+)` \|", page.partition("### Differential test")[2], re.MULTILINE))
+    listed = set(re.findall(r"^\| `([a-z-]+)` \|", page.partition("## Differential test")[2], re.MULTILINE))
     assert listed == RULES.keys(), f"the rules and docs/internals/SERVER.md differ in {listed ^ RULES.keys()}"

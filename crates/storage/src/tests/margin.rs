@@ -270,9 +270,7 @@ fn a_log_that_opens_at_the_margin_takes_sends_beside_a_small_pack() {
         assert!(run.send_outputs(200), "seed {seed}");
         for _ in 0..5 {
             run.consume_all_but(1);
-            run.rest();
-            assert!(run.world.log.stats().packs > 0, "seed {seed}");
-            assert!(!run.is_at_margin() && run.send(1), "seed {seed}");
+            run.assert_gets_room(seed);
             run.fill();
         }
     }

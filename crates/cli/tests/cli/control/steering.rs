@@ -85,7 +85,7 @@ fn steer(cli: &Cli, topic: &Topic) {
 
     cli.fails(
         &format!("subscriptions retry-now {t} s --id {id}"),
-        "2 partitions",
+        "has partitions, and an id belongs to one",
     );
     cli.fails(&format!("subscriptions pause {t} typo --key k"), "typo");
     cli.fails(&format!("subscriptions set-key-rate {t} s k 10"), "10/1s");

@@ -127,10 +127,11 @@ fn too_few_workers_are_named() {
 #[test]
 fn a_rate_limit_is_named() {
     diagnose(Durability::Memory, "Raise the", |topic, _| {
-        let rate = DispatchRate::messages_per_second(100);
+        // Workers that a crowded host seldom runs must still be faster than the limit.
+        let rate = DispatchRate::messages_per_second(10);
         topic.update_policy(|it| it.dispatch_rate = rate).unwrap();
         // The burst lets a second's worth pass at once.
-        send(topic, 100 * (1 + INCIDENT.as_secs() as usize), 0);
+        send(topic, 10 * (1 + INCIDENT.as_secs() as usize), 0);
         send_sampled(topic);
     });
 }

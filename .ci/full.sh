@@ -123,10 +123,11 @@ prometheus() {
 
 build_old_release() { PELTON=$optimized bash tests/cluster/build_old.sh; }
 
-# Every fault under load, with the history checker. The scenarios mostly wait, so two clusters share them.
-cluster_1() { PELTON=$optimized PART=1/2 bash tests/cluster/run.sh; }
+# Every fault under load, with the history checker. One cluster leaves a CPU idle, so two share the scenarios.
+# `cluster_kills` repeats the kills at each step of an operation more often.
+cluster_1() { PELTON=$optimized TIMES=2 PART=1/2 bash tests/cluster/run.sh; }
 
-cluster_2() { PELTON=$optimized PART=2/2 bash tests/cluster/run.sh; }
+cluster_2() { PELTON=$optimized TIMES=2 PART=2/2 bash tests/cluster/run.sh; }
 
 # Runs only by name.
 cluster_bench() {

@@ -75,7 +75,7 @@ def slots() -> dict[Lane, int]:
     # Most tests spend much of their time waiting, so there are more of them than CPUs. A build often ends with one
     # large crate, which keeps only one CPU busy, so a second runs beside it.
     jobs = number("PELTON_CI_JOBS", default=3, least=1)
-    return {Lane.MIXED: jobs, Lane.COMPUTING: min(jobs, 2), Lane.WAITING: min(jobs, 2)}
+    return {Lane.MIXED: jobs, Lane.COMPUTING: min(jobs, 2)}
 
 
 def choose_seed() -> str:

@@ -32,8 +32,6 @@ class Lane(Enum):
     MIXED = auto()
     # Builds and simulations. No delay changes their results, so they run at a low priority, in the time that others leave idle.
     COMPUTING = auto()
-    # Long campaigns that mostly wait.
-    WAITING = auto()
 
 
 @dataclass(frozen=True)
@@ -63,7 +61,7 @@ class Step:
     limit_s: float = 2 * HOUR_S
 
 
-COMPUTING, WAITING = Lane.COMPUTING, Lane.WAITING
+COMPUTING = Lane.COMPUTING
 BUILD = ("build",)
 OPTIMIZED = ("build_campaigns",)
 RELEASE = ("build_release",)
@@ -72,7 +70,9 @@ CLUSTER_NEEDS = (*BUILD, *OPTIMIZED, "cluster_tools", "build_old_release")
 LINT_DIR, CAMPAIGN_DIR, RELEASE_DIR, C_DIR = ("target/lint",), ("target/campaign",), ("target/release",), ("target/libpelton",)
 RUST_CLIENTS = ("the workspace of tests/clients/rust.sh",)
 # Tests with timeouts that keep every CPU busy. Two of them at a time would slow each other and the other tests too much.
-BUSY = ("the CPUs at the normal priority",)
+# A cluster under load takes about half as much, so two run beside each other, but beside none of those tests.
+FIRST_HALF, SECOND_HALF = ("one half of the CPUs",), ("the other half of the CPUs",)
+BUSY = (*FIRST_HALF, *SECOND_HALF)
 JAVA = ("java", "mvn")
 C_TOOLS = ("c++", "cmake", "go")
 CONFIGURATION = (".ci/*", ".cargo/*", "*Cargo.toml", "Cargo.lock", "tests/limit.sh", "tests/timeout.sh")
@@ -116,8 +116,8 @@ DEFAULT = (
 FULL = (
     Step("build_campaigns", lane=COMPUTING, is_urgent=True, holds=CAMPAIGN_DIR, prepares=True),
     Step("build_old_release", (*BUILD, *OPTIMIZED), lane=COMPUTING, is_urgent=True, prepares=True),
-    Step("cluster_1", CLUSTER_NEEDS, (*CLUSTER, *PACKAGING), lane=WAITING, is_urgent=True),
-    Step("cluster_2", CLUSTER_NEEDS, (*CLUSTER, *PACKAGING), lane=WAITING, is_urgent=True),
+    Step("cluster_1", CLUSTER_NEEDS, (*CLUSTER, *PACKAGING), holds=FIRST_HALF, is_urgent=True),
+    Step("cluster_2", CLUSTER_NEEDS, (*CLUSTER, *PACKAGING), holds=SECOND_HALF, is_urgent=True),
     Step("build_release", lane=COMPUTING, holds=RELEASE_DIR, prepares=True),
     Step("seeds", ("build_simulator",), SIMULATOR, lane=COMPUTING, is_seeded=True),
     Step("counts", programs=("valgrind",), lane=COMPUTING),
@@ -165,6 +165,7 @@ CHANGED = (
     subject("aarch64", *UNSAFE, *crates("c"), *C_TESTS, "tests/platforms.sh", programs=("aarch64-linux-gnu-gcc", "qemu-aarch64")),
     subject("fuzz", *FUZZED, "fuzz/*", programs=("c++", "cargo-fuzz")),
     subject("packaging_sources", "*Cargo.toml", "*/build.rs", *crates("measure"), "benches/overview/*", "README.md", "tests/packaging.sh"),
+    subject("cluster_kills", *crates("cluster", "server"), *CLUSTER, needs=(*OPTIMIZED, "cluster_tools")),
     subject("mutants_flow", *crates("flow", "rings"), *MUTANTS_JUDGES),
     subject("mutants_storage", *crates("storage"), *MUTANTS_JUDGES),
     subject("mutants_library", *crates("pelton", "shard"), *MUTANTS),

@@ -26,7 +26,7 @@ DEFAULT = (
 )
 FULL = (
     Step("soak", ("build",), programs=("tool",), lane=COMPUTING, is_seeded=True),
-    Step("cluster", reads=CLUSTER, lane=WAITING),
+    Step("cluster", reads=CLUSTER),
 )
 CHANGED = (subject("sanitizer", *crates("rings")), subject("fuzz", *crates("wire")))
 ALL = (*DEFAULT, *FULL, *CHANGED, Step("brief", limit_s=0.1))

@@ -146,20 +146,31 @@ fn subscriptions_that_have_had_consumers_expire_no_later_than_one_that_has_not()
     }
 }
 
-#[test]
-fn the_time_starts_again_after_a_restart() {
-    let it = Fixture::start();
+/// Restarts a server while a topic and a subscription are on their way to expiry. Returns it with the
+/// start of the restart and their time, unless the host was so slow that they may have expired before.
+fn restart_before_expiry(seconds: u32) -> Option<(Fixture, Instant, Duration)> {
+    let (it, time) = (Fixture::start(), Duration::from_secs(seconds.into()));
     it.run("PUT topic");
     it.subscribe("subscribed");
-    set(&it, "topic", &policy(NO_SUBSCRIPTIONS, 6, true));
-    it.run("POST subscribed/subscriptionExpirationTime 0.1");
+    let (unused_since, minutes) = (Instant::now(), f64::from(seconds) / 60.0);
+    set(&it, "topic", &policy(NO_SUBSCRIPTIONS, seconds, true));
+    it.run(&format!(
+        "POST subscribed/subscriptionExpirationTime {minutes}"
+    ));
     await_sweeps(&it);
     let start = Instant::now();
     let it = it.restart(&[]);
+    (unused_since.elapsed() < time).then_some((it, start, time))
+}
+
+#[test]
+fn the_time_starts_again_after_a_restart() {
+    let restarted = [6, 15, 30].into_iter().find_map(restart_before_expiry);
+    let (it, start, time) = restarted.expect("one restart was in time");
     it.run("PUT subscribed/unload");
     for _ in 0..2 {
         it.server.expect_log(&["deleted the"]);
-        assert!(start.elapsed() >= Duration::from_secs(6));
+        assert!(start.elapsed() >= time);
     }
     assert_eq!(topics(&it), ["subscribed"]);
     assert_eq!(it.get("subscribed/subscriptions"), json!([]));

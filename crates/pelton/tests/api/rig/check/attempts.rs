@@ -1,14 +1,28 @@
 //! A delivery reports the nacks of its job, among which is none of an entry that was only
 //! prefetched. It has the messages that are not acked.
 
+use std::collections::BTreeSet;
+
+use pelton::InitialPosition;
+
 use super::Checker;
 use crate::rig::event::{Event, Receiver};
 use crate::rig::history::{History, State};
 
-pub(super) struct Attempts;
+#[derive(Default)]
+pub(super) struct Attempts {
+    /// The subscriptions whose last seek may have passed messages, which one delivery reports as missed.
+    moved_ahead: BTreeSet<usize>,
+}
 
 impl Checker for Attempts {
     fn check(&mut self, event: &Event, history: &History<'_>) {
+        if let Event::Sought { sub, to, .. } = *event {
+            match to {
+                InitialPosition::Earliest => self.moved_ahead.remove(&sub),
+                _ => self.moved_ahead.insert(sub),
+            };
+        }
         let Event::Started {
             attempt,
             entry,
@@ -39,6 +53,9 @@ impl Checker for Attempts {
                 messages as usize,
                 "s{sub} gets {seen:?}"
             );
+        }
+        if seen.missed > 0 && self.moved_ahead.remove(&sub) {
+            return;
         }
         if history.plan.is_exact && history.is_owed(sub, entry) && !history.plan.may_expire() {
             assert_eq!(seen.missed, 0, "s{sub} has missed nothing before {seen:?}");

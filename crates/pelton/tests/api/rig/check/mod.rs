@@ -75,7 +75,7 @@ pub(super) fn general() -> Vec<Box<dyn Checker>> {
         Box::new(cancel::Cancel),
         Box::new(starts::Starts),
         Box::new(stops::Stops::default()),
-        Box::new(attempts::Attempts),
+        Box::new(attempts::Attempts::default()),
         Box::new(backoff::Backoff),
         Box::new(order::Order::default()),
         Box::new(ordered_retries::OrderedRetries::default()),

@@ -37,7 +37,11 @@ fn await_sweeps(it: &Fixture) {
         &policy(NO_SUBSCRIPTIONS, 1, true),
     );
     it.run("PUT /admin/v2/persistent/zz/last/t");
-    it.server.expect_log(&["inactive topic", "zz/last/t"]);
+    // The pause after a sweep is ten times as long as that was, and one that deletes can be slow.
+    let start = Instant::now();
+    while !it.server.poll_log(&["inactive topic", "zz/last/t"]) {
+        assert!(start.elapsed() < 10 * TIMEOUT, "no sweep has come");
+    }
 }
 
 #[test]

@@ -53,7 +53,9 @@ fn a_shutdown_stores_messages_that_wait_for_larger_segments() {
 
 #[test]
 fn handles_that_keep_up_stay_small_and_leave_the_report_when_dropped() {
-    let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
+    // How far the queues grow depends on the time that a burst takes.
+    let (clock, _manual_clock) = pelton::threading::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
     let mut producer = driver.run_until(topic.producer().begin()).unwrap();
@@ -68,7 +70,7 @@ fn handles_that_keep_up_stay_small_and_leave_the_report_when_dropped() {
         }
         driver.run_until(engine.begin_memory()).unwrap()[0]
     };
-    let (calm, busy) = (memory_after(500, 4), memory_after(20, 500));
+    let (calm, busy) = (memory_after(500, 4), memory_after(10, 1_000));
     assert!(
         calm.topics + calm.handles + calm.producer_slots < 200_000,
         "{calm:?}"

@@ -46,5 +46,5 @@ fn draw(world: &Simulation) -> Plan {
 
 #[test]
 fn keys_keep_their_order_while_a_sweep_reads_their_backlog() {
-    campaign(|world, _| draw(world), 1, &["keyed sweep"]);
+    campaign(|world, _| draw(world), 2, &["keyed sweep"]);
 }

@@ -152,7 +152,7 @@ mod tests {
             571_660_693_399,
         ]
         .map(|seed| (run_seed as Run, seed));
-        let others: [(Run, u64); 11] = [
+        let others: [(Run, u64); 12] = [
             (run_packs, 97),
             (run_packs, 76),
             (run_times, 7_756),
@@ -164,6 +164,7 @@ mod tests {
             (run_tails, 7_929),
             (run_tails, 1_746),
             (run_tails, 8_704),
+            (run_tails, 109_987_330_382),
         ];
         for (run, seed) in general.into_iter().chain(others) {
             if let Err(failure) = run(seed, STEPS as usize) {

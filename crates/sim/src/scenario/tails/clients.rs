@@ -79,6 +79,17 @@ impl Consumer {
         self.sleep.set(false);
     }
 
+    /// Returns whether its ring holds a delivery of this entry.
+    pub(super) fn has_prefetched(&self, ordinal: usize) -> bool {
+        self.ring.iter().any(|arrival| match arrival {
+            Arrival::Run(run) => {
+                let first = run.first_ordinal as usize;
+                (first..first + run.entries.len()).contains(&ordinal)
+            }
+            Arrival::Lease(_) => false,
+        })
+    }
+
     fn take_leased(&mut self, will_sleep: bool, now: Now) -> Option<Delivery> {
         let reader = self.lease.as_mut()?;
         let taken = reader.take(&self.granter, will_sleep, || (now.mono_ns, now.wall_ms));

@@ -187,6 +187,10 @@ impl World {
         match command {
             Settlement::Ack(_) => sub.states[ordinal] = State::Acked,
             Settlement::AckCumulative(_) => sub.states[..=ordinal].fill(State::Acked),
+            // A nack of everything also takes back the runs in the ring, which the consumer still
+            // receives. If the entry is in the ring again, the delivery that it names is stale, so
+            // the broker must leave the entry with it.
+            Settlement::OfDelivery { .. } if consumer.has_prefetched(ordinal) => {}
             Settlement::Nack(_)
             | Settlement::OfDelivery {
                 op: DeliveryOp::Nack | DeliveryOp::Release,

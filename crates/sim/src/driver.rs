@@ -258,7 +258,10 @@ impl Driver {
         assert_eq!(handled, Handled::Taken, "only publishes are held");
     }
 
-    pub(crate) fn close(&mut self) {
+    /// Begins a shutdown at `now`. Closing a shared tail delivers entries, and judges their age by the last time that
+    /// the broker was told. A shard closes it within a turn, so that time is never an old one.
+    pub(crate) fn close(&mut self, now: Now) {
+        self.broker.follow_wall_clock(now);
         self.broker.close();
     }
 

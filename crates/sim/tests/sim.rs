@@ -152,13 +152,14 @@ mod tests {
             571_660_693_399,
         ]
         .map(|seed| (run_seed as Run, seed));
-        let others: [(Run, u64); 12] = [
+        let others: [(Run, u64); 13] = [
             (run_packs, 97),
             (run_packs, 76),
             (run_times, 7_756),
             (run_moves, 3_601),
             (run_packs, 623),
             (run_packs, 718),
+            (run_stored_tails, 109_987_329_943),
             (run_tails, 8_224),
             (run_tails, 2_680),
             (run_tails, 7_929),

@@ -461,7 +461,7 @@ impl World {
             self.meta.heal();
             for (at, orderly) in orderly.iter_mut().enumerate() {
                 self.shards[at].disk.heal();
-                self.shards[at].core.close();
+                self.shards[at].core.close(self.now);
                 self.pump(at)?;
                 self.run_until_stopped(at)?;
                 *orderly = !self.shards[at].poisoned;

@@ -58,7 +58,7 @@ impl World {
 
     /// Stores all entries and acks.
     fn shut_down(&mut self) -> Check {
-        self.core.broker().close();
+        self.core.close(self.now);
         self.await_disk("shutdown", |it| it.core.is_stored())?;
         self.machine.remove_leftovers();
         self.model.note_acks_stored(self.model.acks());

@@ -40,16 +40,23 @@ pub(crate) fn copy_without_spares(from: &Path, to: &Path) {
         let entries = fs::read_dir(from.join(folder)).expect("a directory");
         files.extend((entries.flatten()).map(|it| Path::new(folder).join(it.file_name())));
     }
+    files.sort();
+    let mut follows_sealed = false;
     for name in files {
         // Folders cannot be read.
         let Ok(bytes) = fs::read(from.join(&name)) else {
             continue;
         };
-        let is_segment = name.extension().is_some_and(|it| it == "log");
-        let is_spare = is_segment && bytes.iter().skip(4_096).take(4_096).all(|&it| it == 0);
-        if !is_spare {
-            fs::write(to.join(name), bytes).expect("a copy");
+        if name.extension().is_some_and(|it| it == "log") {
+            let is_used = |page: Option<&[u8]>| page.is_some_and(|it| it.iter().any(|&it| it != 0));
+            // A sealed segment ends with its footer, which names the next one even before that has a block.
+            let is_sealed = bytes.len() > 4_096 && is_used(bytes.chunks(4_096).next_back());
+            let is_named = std::mem::replace(&mut follows_sealed, is_sealed);
+            if !is_named && !is_used(bytes.chunks(4_096).nth(1)) {
+                continue;
+            }
         }
+        fs::write(to.join(name), bytes).expect("a copy");
     }
 }
 

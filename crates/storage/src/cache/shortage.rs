@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
-use super::Cache;
 use super::buffer::EntryBuf;
 use super::limits::{BacklogLimit, SharedMemoryLimit};
+use super::pool::{CLASS_GROW_MAX, class_bytes};
+use super::{Cache, Home};
 
 /// The rules of a log for a full backlog, and for [deliveries that are short of memory](crate::Log::is_short_for_deliveries).
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +36,15 @@ impl Shortage<'_> {
     #[must_use]
     pub fn copy_run(self, buffer: &EntryBuf, slots: Range<u32>) -> Option<EntryBuf> {
         self.0.copies.copy(buffer, slots)
+    }
+
+    /// Returns whether deliveries would be short of memory once `entries` of a memory topic were all that still needs
+    /// their buffers. Those lie among buffers of `span_bytes`.
+    #[must_use]
+    pub fn would_be_short(self, entries: u64, span_bytes: impl FnOnce() -> u64) -> bool {
+        let (lent, limit) = self.0.delivery_memory(Home::Memory);
+        let room = limit.saturating_sub(lent);
+        entries.saturating_mul(class_bytes(CLASS_GROW_MAX) as u64) > room && span_bytes() > room
     }
 
     /// Returns how often [`crate::Log::admit_delivery`] has refused.

@@ -5,9 +5,26 @@
 //! later deliveries get a buffer of their own. The handle makes that copy when the application receives the
 //! entry, so the entries that consumers have only prefetched are still shared among them.
 
+use pelton_storage::{Log, TopicSlot};
+
 use crate::api::SubscriptionKind;
 use crate::consumer::Consumer;
 use crate::subscription::cursor::window::Window;
+
+/// Returns whether the unacked entries among the acked ones of a memory topic may keep too many buffers in use.
+///
+/// A buffer counts as lent only once a sweep has released it, and the first sweep comes when the backlog is full.
+/// Copies that began only then would leave nearly all of it with the earlier deliveries.
+#[inline(always)]
+pub(super) fn may_pin_backlog(window: &Window, slot: TopicSlot, log: &Log) -> bool {
+    #[inline(never)]
+    fn would_be_short(window: &Window, slot: TopicSlot, log: &Log) -> bool {
+        let bytes_from = |ordinal| log.memory_bytes_from(slot, ordinal);
+        let span_bytes = || bytes_from(window.floor()).saturating_sub(bytes_from(window.end()));
+        (log.shortage()).would_be_short(window.acked_ranges(), span_bytes)
+    }
+    window.acked_ranges() > 0 && would_be_short(window, slot, log)
+}
 
 /// Asks a consumer to copy the entries of its next run, and those that it has prefetched.
 #[cold]

@@ -163,10 +163,11 @@ impl Subscription {
         {
             return Err(OfferOutcome::Throttled);
         }
-        if cx.log.exceeds_lent_limit() {
-            if !self.memory.admit(&self.info.topic, ordinal, port, pass, cx) {
-                return Err(OfferOutcome::Pending);
-            }
+        let is_short = cx.log.exceeds_lent_limit();
+        if is_short && !self.memory.admit(&self.info.topic, ordinal, port, pass, cx) {
+            return Err(OfferOutcome::Pending);
+        }
+        if is_short || copies::may_pin_backlog(self.cursor.window(), self.slot(), &cx.log) {
             copies::request_copies(
                 &cx.consumers[port],
                 self.members.kind(),

@@ -5,6 +5,7 @@ use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::dispatch::copies::may_pin_backlog;
 
 /// The most leases of one subscription. Each consumer skips the entries of all the others.
 const LESSEES_MAX: usize = 8;
@@ -117,7 +118,9 @@ impl Subscription {
         let mut has_room =
             !backpressure.blocked() && !rate.waits_for_tokens() && !self.lags(&cx.log);
         // An entry that stays unacked among acked ones keeps its whole block, and only a pass has it copied.
-        has_room &= !(cx.log.exceeds_lent_limit() && self.cursor.window().acked_entries() > 0);
+        let window = self.cursor.window();
+        has_room &= !(cx.log.exceeds_lent_limit() && window.acked_entries() > 0
+            || may_pin_backlog(window, self.slot(), &cx.log));
         let mut has_replay = replay.first().is_some();
         let lessees = match selector {
             _ if !(info.durable || self.is_lossy()) || ports.is_empty() => {

@@ -51,11 +51,15 @@ impl Broker {
         self.cx.log.resident_memory()
     }
 
-    /// Estimates the memory of the next few topics, whose names follow `after`.
+    /// Estimates the memory of the next few topics, whose names follow `after`. The first page includes what all
+    /// topics share.
     #[must_use]
     pub fn memory_page(&self, after: &str) -> Paged<TopicMemory> {
         let Paged { content, next } = self.detailed_page(after);
         let (mut sum, log) = (TopicMemory::default(), &self.cx.log);
+        if after.is_empty() {
+            sum.state = (self.subs.vacant_bytes() + self.cx.sampler.list_bytes()) as u64;
+        }
         for topic in content {
             let slot = topic.info().slot;
             let mut state = size_of::<Topic>() + TOPIC_EXTRA_BYTES + log.state_bytes(slot);

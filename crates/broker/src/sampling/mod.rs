@@ -59,6 +59,11 @@ impl Sampler {
         })
     }
 
+    /// Returns the memory of the long lists, both lent and spare.
+    pub(crate) fn list_bytes(&self) -> usize {
+        (Arc::strong_count(&self.permits) - 1) * LONG_LIST * size_of::<Sample>()
+    }
+
     pub(crate) fn return_list(&mut self, list: Vec<Sample>, permit: ListPermit) {
         if Arc::ptr_eq(&permit, &self.permits) {
             self.spare_lists.push((list, permit));

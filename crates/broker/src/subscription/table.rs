@@ -43,6 +43,11 @@ impl Subscriptions {
         }
     }
 
+    /// Returns the memory of the slots that hold no subscription.
+    pub(crate) fn vacant_bytes(&self) -> usize {
+        (self.slab.capacity() - self.slab.len()) * size_of::<Subscription>()
+    }
+
     pub(crate) fn insert(&mut self, sub: Subscription) -> &mut Subscription {
         debug_assert_eq!(sub.info.id, self.next_id());
         self.inserted = self.inserted.wrapping_add(1);

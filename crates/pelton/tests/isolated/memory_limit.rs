@@ -18,7 +18,7 @@ use crate::{ALLOCATOR, in_own_process};
 
 /// What the manual allows beside the limit for each topic, subscription, producer and consumer.
 const BYTES_EACH: usize = 8 << 10;
-/// What the report leaves out: the lanes, histograms and samples that every shard has.
+/// What the report leaves out: the lanes, histograms and queues of I/O that every shard has.
 const SHARD_BYTES: usize = 3 << 20;
 const LONG: Duration = Duration::from_secs(120);
 

@@ -44,7 +44,7 @@ pub(crate) struct Margin {
     allowance: Allowance,
     /// The spares that are for records only, and the most that are kept.
     spares: (u64, u64),
-    /// The size of the files, and the changes to them, when the last measurement began.
+    /// The size of the files, and the changes to them, when a change last began a measurement.
     measured: (u64, u64),
     measure_ns: u64,
     is_measuring: bool,
@@ -112,25 +112,22 @@ impl Margin {
 
     /// Follows a change of the files or their entries, and measures the room if it may have changed.
     pub(crate) fn update(&mut self, segment_bytes: u64, io: &mut Io) {
-        self.assess(segment_bytes, io.segments.usage());
-        if self.measured != files_and_changes(io) {
-            self.measure(io.now_ns, io);
-        } else if self.allowance != Allowance::Ample {
+        let (usage, stats) = (io.segments.usage(), &io.stats);
+        self.assess(segment_bytes, usage);
+        let changes = stats.segments_sealed + stats.segments_created + stats.segments_unlinked;
+        let has_changed = !self.is_measuring && self.measured != (usage.files, changes);
+        if has_changed {
+            (self.measured, self.measure_ns) = ((usage.files, changes), 0);
+        }
+        if has_changed || self.allowance != Allowance::Ample {
             self.measure_if_due(io.now_ns, io);
         }
     }
 
-    /// Measures the room of a log that lacks some, unless that was done recently.
+    /// Measures the room, unless that was done recently.
     pub(crate) fn measure_if_due(&mut self, now_ns: u64, io: &mut Io) {
-        if now_ns >= self.measure_ns {
-            self.measure(now_ns, io);
-        }
-    }
-
-    fn measure(&mut self, now_ns: u64, io: &mut Io) {
-        if !std::mem::replace(&mut self.is_measuring, true) {
+        if now_ns >= self.measure_ns && !std::mem::replace(&mut self.is_measuring, true) {
             io.ops.push(DiskOpKind::Measure);
-            self.measured = files_and_changes(io);
             self.measure_ns = now_ns.saturating_add(MEASURE_NS);
         }
     }
@@ -171,11 +168,4 @@ impl Margin {
         };
         self.is_refusing &= self.allowance != Allowance::Ample;
     }
-}
-
-/// Returns what [`Margin::measured`] records.
-fn files_and_changes(io: &Io) -> (u64, u64) {
-    let stats = &io.stats;
-    let changes = stats.segments_sealed + stats.segments_created + stats.segments_unlinked;
-    (io.segments.usage().files, changes)
 }

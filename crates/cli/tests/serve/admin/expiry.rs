@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pelton_testkit::TIMEOUT;
+use pelton_testkit::{TIMEOUT, wait_within};
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, NAMESPACE};
@@ -38,10 +38,10 @@ fn await_sweeps(it: &Fixture) {
     );
     it.run("PUT /admin/v2/persistent/zz/last/t");
     // The pause after a sweep is ten times as long as that was, and one that deletes can be slow.
-    let start = Instant::now();
-    while !it.server.poll_log(&["inactive topic", "zz/last/t"]) {
-        assert!(start.elapsed() < 10 * TIMEOUT, "no sweep has come");
-    }
+    let has_expired = || it.server.poll_log(&["inactive topic", "zz/last/t"]);
+    wait_within(10 * TIMEOUT, || {
+        has_expired().then_some(()).ok_or("no sweep has come")
+    });
 }
 
 #[test]

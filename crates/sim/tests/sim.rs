@@ -152,7 +152,7 @@ mod tests {
             571_660_693_399,
         ]
         .map(|seed| (run_seed as Run, seed));
-        let others: [(Run, u64); 13] = [
+        let others: [(Run, u64); _] = [
             (run_packs, 97),
             (run_packs, 76),
             (run_times, 7_756),
@@ -166,6 +166,7 @@ mod tests {
             (run_tails, 1_746),
             (run_tails, 8_704),
             (run_tails, 109_987_330_382),
+            (run_tails, 109_987_336_341),
         ];
         for (run, seed) in general.into_iter().chain(others) {
             if let Err(failure) = run(seed, STEPS as usize) {

@@ -51,8 +51,9 @@ impl Entry {
     }
 
     pub(super) fn body(&self, number: usize) -> Vec<u8> {
-        let bytes = number.to_le_bytes().into_iter().cycle();
-        bytes.take(8 + self.body_bytes).collect()
+        let mut bytes = number.to_le_bytes().repeat(1 + self.body_bytes.div_ceil(8));
+        bytes.truncate(8 + self.body_bytes);
+        bytes
     }
 
     pub(super) fn set(&mut self, sub: usize, due: Due) {

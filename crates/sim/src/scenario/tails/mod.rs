@@ -325,7 +325,10 @@ impl World {
         (0..8).try_for_each(|_| self.turn(0))?;
         let (due, log) = (self.core.next_deadline(), self.core.broker().log());
         ensure("dormant", due.is_none(), || format!("a timer at {due:?}"))?;
-        let bytes = log.memory_use().backlog - self.reserve_bytes;
+        // Without any subscription, the last entries wait for the first subscriber.
+        let is_unclaimed = self.model.subs.iter().all(Option::is_none);
+        let unclaimed = log.unclaimed_bytes() * u64::from(is_unclaimed);
+        let bytes = (log.memory_use().backlog - self.reserve_bytes).saturating_sub(unclaimed);
         let bytes_max = match self.producers[0].appender.tail().is_open() {
             // A tail with a reserve keeps the blocks that it has needed beyond that.
             true if self.reserve_bytes > 0 => 1_400 << 10,

@@ -207,3 +207,29 @@ fn a_replay_has_no_letter_that_was_returned_to_another_subscription() {
         assert_eq!(fixture.read(&mut dead), "021");
     }
 }
+
+#[test]
+fn a_replay_from_the_disk_skips_the_letters_of_others_between_its_messages() {
+    let mut fixture = Fixture::new(Synced);
+    let topic = fixture.topic.clone();
+    let retained = topic.update_policy_async(|it| {
+        it.retention = Retention {
+            retention_time_in_minutes: 60,
+            retention_size_in_mb: 100,
+        }
+    });
+    fixture.driver.run_until(retained).unwrap();
+    give_up(&mut fixture, (&topic, "a"), "012");
+    let returned = topic.begin_return_dead_letters("a", Letters::All);
+    assert_eq!(fixture.driver.run_until(returned), Ok(3));
+    fixture.send("34");
+
+    // A read from the disk puts the letters in one buffer with the messages around them.
+    let mut fixture = fixture.after_power_cut();
+    let mut worker = fixture.join(Shared, |it| it);
+    fixture.seek(InitialPosition::Earliest);
+    assert_eq!(fixture.read(&mut worker), "01234");
+    let owner = fixture.topic.subscribe("a").kind(Shared).begin();
+    let mut owner = fixture.driver.run_until(owner).unwrap();
+    assert_eq!(fixture.read(&mut owner), "01234");
+}

@@ -341,10 +341,13 @@ impl Subscription {
             |size| {
                 if size.has_properties {
                     taken.has_properties = true;
-                    // `check_first` examines only the first entry of a run. So a chunk, or a batch
-                    // that may have inherited acks, has to start a run of its own.
-                    let is_chunk = || Chunk::at(block, first_slot + taken.count).is_some();
-                    if taken.count > 0 && (size.messages > 1 || is_chunk()) {
+                    // `check_first` examines only the first entry of a run. So a chunk, a batch that may
+                    // have inherited acks, or another subscription's letter has to start a run of its own.
+                    let slot = first_slot + taken.count;
+                    let is_chunk = || Chunk::at(block, slot).is_some();
+                    if taken.count > 0
+                        && (size.messages > 1 || is_chunk() || self.skips_letter(block, slot))
+                    {
                         return false;
                     }
                 }

@@ -236,6 +236,12 @@ impl Subscription {
         }
     }
 
+    /// Returns whether an entry is a letter that was returned to another subscription, and is not for this one.
+    #[inline(never)]
+    pub(in crate::subscription) fn skips_letter(&self, block: &EntryBuf, at: u32) -> bool {
+        self.info.durable && is_returned_to_another(block.properties(at), &self.info.name)
+    }
+
     /// Acks the messages of a dead letter that were acked in its original batch, or the placeholders of a
     /// thinned batch, or in a replay a letter that was returned to another subscription. Returns false if no
     /// others are left.
@@ -247,7 +253,7 @@ impl Subscription {
         at: u32,
         cx: &mut Ctx,
     ) -> bool {
-        if self.info.durable && is_returned_to_another(block.properties(at), &self.info.name) {
+        if self.skips_letter(block, at) {
             self.ack(ordinal..ordinal + 1, cx);
             return false;
         }

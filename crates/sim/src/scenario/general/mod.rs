@@ -67,6 +67,8 @@ pub(crate) struct Shard {
     pub(crate) poisoned: bool,
     /// Metadata writes in flight, oldest first.
     pub(crate) writes: VecDeque<Write>,
+    /// Whether one has failed since the shard started. The stored policies may then differ from those in effect.
+    pub(crate) has_failed_write: bool,
 }
 
 impl World {
@@ -131,6 +133,7 @@ impl World {
             bells: Vec::new(),
             poisoned: false,
             writes: VecDeque::new(),
+            has_failed_write: false,
         };
         Ok((shard, opened.found, opened.clean))
     }

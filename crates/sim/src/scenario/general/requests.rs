@@ -83,6 +83,7 @@ impl World {
         let (id, topic) = (write.id, write.topic);
         let waiting = self.oracle.topics[topic].waiting.take();
         self.totals.failed += u64::from(!is_stored);
+        self.shards[shard].has_failed_write |= !is_stored;
         let asked = match is_stored {
             true => self.apply_change(topic, write.operation, (write.topic_key, write.sub_key)),
             false => Expected::Refused("metadata"),
@@ -266,7 +267,10 @@ impl World {
                 let last = self.oracle.last_of(topic, name);
                 return last.map_or(Expected::Refused("not found"), Expected::LastPosition);
             }
-            Operation::SetPolicy(_) => {}
+            Operation::SetPolicy(policy) => {
+                is_stored &= self.shards[state.shard].has_failed_write
+                    || **policy != *self.oracle.life(topic).policy();
+            }
             Operation::Terminate if durability == Durability::NonPersistent => {
                 return Expected::Refused("not possible");
             }

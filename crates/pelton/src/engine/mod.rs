@@ -396,6 +396,7 @@ impl Engine {
     /// fails, with an error that names the cause, if:
     ///
     /// - the topic has a reserve, an atomic writer or a `WaitForExclusive` producer that waits;
+    /// - it is not durable, and the target shard has no memory left for its backlog;
     /// - its log has failed, or dead letters from it or for it cannot be stored;
     /// - a seek by time is still scanning it, or the target shard has not replied, after 2 s.
     ///

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{scope, spawn};
+use std::time::Duration;
 
 use pelton::error::ErrorKind;
 use pelton::threading::Clock;
@@ -62,6 +63,39 @@ fn migrations_under_load_deliver_each_message_once_in_order() {
 fn durable_migrations_under_load_deliver_each_message_once_in_order() {
     let (_directory, engine) = durable();
     migrate_under_load(&engine, 20);
+}
+
+#[test]
+fn a_shard_whose_memory_topics_are_full_takes_only_durable_topics() {
+    let world = Engine::simulated(1).memory_backlog_bytes(1 << 20);
+    let (engine, mut driver) = world.open_with_shards(2).unwrap();
+    let mut fill = |name: &str, durability, shard, count| {
+        let topic = engine.topic(name).durability(durability).begin();
+        let topic = driver.run_until(topic).unwrap();
+        let moved = engine.begin_move_topic(name, shard, "test");
+        driver.run_until(moved).unwrap();
+        let created = topic.begin_create_subscription("s", InitialPosition::Earliest);
+        driver.run_until(created).unwrap();
+        let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+        for _ in 0..count {
+            _ = producer.try_send([0; 10_000]);
+            driver.run_for(Duration::from_millis(1));
+        }
+        (topic, producer)
+    };
+    let (durable, _producer) = fill("durable", Durability::Synced, 1, 10);
+    let _empty = fill("empty", Durability::Memory, 1, 0);
+    // The second topic takes the backlog beyond the part that is open to all.
+    let _full = ["first", "second"].map(|it| fill(it, Durability::Memory, 0, 200));
+
+    let refused = driver.run_until(engine.begin_move_topic("empty", 0, "test"));
+    assert!((refused.unwrap_err()).failed_with(ErrorKind::Refused, "no memory left"));
+    let moved = driver.run_until(engine.begin_move_topic("durable", 0, "test"));
+    assert_eq!(moved.unwrap().to, 0);
+    let mut consumer = driver.run_until(durable.subscribe("s").begin()).unwrap();
+    driver.run_for(Duration::from_millis(100));
+    let received = std::iter::from_fn(|| consumer.try_recv().unwrap().map(|it| it.ack()));
+    assert_eq!(received.count(), 10);
 }
 
 /// Stops the scoped threads when a test fails, which would otherwise hang.

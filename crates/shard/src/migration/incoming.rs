@@ -40,10 +40,11 @@ impl Incoming {
         self.expected.push(source);
         let reply = if cx.stopping {
             MoveMessage::Refused(AbortReason::TargetStopping)
+        } else if let Some(head) = copy {
+            // A durable topic's backlog is on the disk, so it needs none of the memory topics' room.
+            return self.imports.push(Import::begin(cx, source, head));
         } else if !cx.broker.log().has_room_for(memory_bytes) {
             MoveMessage::Refused(AbortReason::NoMemory)
-        } else if let Some(head) = copy {
-            return self.imports.push(Import::begin(cx, source, head));
         } else {
             MoveMessage::Accepted
         };

@@ -104,7 +104,12 @@ fn run(seed: u64, preset: Preset, marks: &mut Marks) {
             // The report takes a few turns, so most kills come without one.
             let is_weighed =
                 ending == Ending::Kill && !run.is_killed && (seed / 2 + round).is_multiple_of(2);
-            let weighed = is_weighed.then(|| Weighed::new(&mut run.process));
+            let mut weighed = is_weighed.then(|| Weighed::new(&mut run.process));
+            // These leave work in flight for the kill, so the report comes before them if it can.
+            run.take_last_steps();
+            if let Some(weighed) = weighed.as_mut().filter(|_| !run.is_killed) {
+                weighed.renew(&mut run.process);
+            }
             run.end(ending);
             weighed.into_iter().for_each(|it| it.check(&plan));
             continue;
@@ -115,6 +120,7 @@ fn run(seed: u64, preset: Preset, marks: &mut Marks) {
         if !run.is_killed && (!run.is_broken() || plan.reads_backlogs) {
             return run.probe(Moment::Finished);
         }
+        run.take_last_steps();
         run.end(Ending::PowerCut);
     }
 }

@@ -155,9 +155,12 @@ impl<'r, 'w> Run<'r, 'w> {
         self.collect();
     }
 
+    pub(super) fn take_last_steps(&mut self) {
+        self.plan.last_steps.iter().for_each(|&it| self.step(it));
+    }
+
     /// Ends the process, after which every send and write must have an outcome.
     pub(super) fn end(mut self, mut ending: Ending) {
-        self.plan.last_steps.iter().for_each(|&it| self.step(it));
         self.requests.clear();
         let mut is_clean = false;
         if self.is_killed {

@@ -15,6 +15,9 @@ static ALLOCATOR: PerThread = PerThread;
 /// What a shard allocates without reporting it: its lanes, its histograms and its simulated I/O.
 const SHARD_BYTES: u64 = 4 << 20;
 
+/// The growth of the heap that makes a weighing useless.
+const GROWTH_BYTES_MAX: isize = 2 << 20;
+
 /// The overdraft of a small backlog.
 const OVERDRAFT_BYTES_MIN: usize = 1 << 20;
 
@@ -31,9 +34,18 @@ impl Weighed {
         Weighed { report, live_bytes }
     }
 
+    /// Weighs again if the heap has grown much since. The growth may be new files of the simulated disks,
+    /// which the end of the process does not free.
+    pub(in crate::rig) fn renew(&mut self, process: &mut Process<'_>) {
+        if PerThread::live_bytes() - self.live_bytes > GROWTH_BYTES_MAX {
+            *self = Weighed::new(process);
+        }
+    }
+
     /// Must follow the drop of the engine and of all its handles.
     pub(in crate::rig) fn check(self, plan: &Plan) {
-        let allocated = (self.live_bytes - PerThread::live_bytes()).cast_unsigned() as u64;
+        let allocated = u64::try_from(self.live_bytes - PerThread::live_bytes())
+            .expect("the end of a process frees memory");
         let reported: u64 = self.report.iter().map(MemoryStats::total).sum();
         let report = &self.report;
         assert!(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
 use pelton::consumers::OnDrop;
-use pelton::{Consumer, Durability, SubscriptionKind};
+use pelton::{Consumer, Durability, Message, SubscriptionKind};
 
 use crate::fixture::{Fixture, letters};
 
@@ -128,6 +128,26 @@ fn a_key_passes_the_suspect_of_its_own_pool() {
         assert_eq!(letters(&jobs), expected);
         f = f.after_kill();
     }
+}
+
+#[test]
+fn a_suspect_that_waits_behind_delayed_ones_keeps_its_age() {
+    let mut f = Fixture::new(Durability::Synced);
+    drop(join(&mut f, Shared));
+    for letter in [b"a", b"b"] {
+        let message = Message::new(letter).deliver_after(10 * SECOND);
+        let receipt = f.producer.send_message(message).unwrap();
+        f.driver.run_until(receipt).unwrap();
+    }
+    f.send("c");
+    f.driver.run_for(11 * SECOND);
+    f = f.after_kill();
+    let mut consumer = join(&mut f, Shared);
+    assert_eq!(f.take(&mut consumer).len(), 3);
+    f = f.after_kill();
+    let mut consumer = join(&mut f, Shared);
+    assert_eq!(f.read(&mut consumer), "a");
+    assert!(f.stats().oldest_due_age_ms >= 11_000);
 }
 
 #[test]

@@ -180,23 +180,26 @@ impl Cursor {
         let mut oldest_ms = (next_due_ms.into_iter().chain(retry_ms)).fold(now_ms, u64::min);
         let is_due = |it| !matches!(it, State::DeliveryDelay | State::RedeliveryDelay);
         let next = |from| window.find(from..cx.log.end(slot), is_due);
-        let unacked = std::iter::successors(next(window.floor()), |it| next(it + 1));
-        // A suspect that waits for its turn is set aside like a retry, but is due.
-        let suspect = history.waiting_suspects().next();
-        for ordinal in suspect.into_iter().chain(unacked.take(TIMED_ENTRIES_MAX)) {
-            let Some(publish_ms) = cx.log.publish_ms(slot, ordinal) else {
-                continue;
-            };
-            let hints = cx.log.hints(slot, ordinal).filter(|_| honors_delays);
-            let due_ms = history
-                .due_ms(ordinal, cx.now)
-                .or(hints.map(|it| it.deliver_at_ms));
-            oldest_ms = oldest_ms.min(publish_ms.max(due_ms.unwrap_or(0)));
-            // Later entries were published later.
-            if oldest_ms <= publish_ms && Some(ordinal) != suspect {
-                break;
+        let mut unacked = std::iter::successors(next(window.floor()), |it| next(it + 1));
+        let mut examine = |ordinals: &mut dyn Iterator<Item = u64>| {
+            for ordinal in ordinals.take(TIMED_ENTRIES_MAX) {
+                let Some(publish_ms) = cx.log.publish_ms(slot, ordinal) else {
+                    continue;
+                };
+                let hints = cx.log.hints(slot, ordinal).filter(|_| honors_delays);
+                let due_ms = history
+                    .due_ms(ordinal, cx.now)
+                    .or(hints.map(|it| it.deliver_at_ms));
+                oldest_ms = oldest_ms.min(publish_ms.max(due_ms.unwrap_or(0)));
+                // Later entries were published later.
+                if oldest_ms <= publish_ms {
+                    break;
+                }
             }
-        }
+        };
+        examine(&mut unacked);
+        // A suspect that waits for its turn is set aside like a retry, but is due.
+        examine(&mut history.waiting_suspects());
         oldest_ms
     }
 }

@@ -16,6 +16,8 @@ pub(super) struct OrderedRetries {
     latest: BTreeMap<(usize, usize), (usize, u32)>,
     /// The entries that have failed and not started since, with the earliest time of the retry.
     failed: BTreeMap<(usize, usize), Duration>,
+    /// When each entry last failed.
+    failed_at: BTreeMap<(usize, usize), Duration>,
     /// The entries that may have left their subscriptions.
     settled: BTreeSet<(usize, usize)>,
     /// For the entries that are received message by message: the last index, and those that have failed.
@@ -43,8 +45,12 @@ impl OrderedRetries {
             let is_behind = later.partition == earlier.partition
                 && later.position > earlier.position
                 && (!is_keyed || (later.key.is_some() && later.key == earlier.key));
+            // If the clock is set back to before its delivery time, the entry leaves the order until then.
+            let may_have_left =
+                history.may_be_delayed_again(failed, self.failed_at[&(sub, failed)]);
             assert!(
                 !(is_behind
+                    && !may_have_left
                     && history.is_owed(sub, failed)
                     && history.job(sub, failed).deaths == 0),
                 "entry {entry} overtakes the retry of {failed} in s{sub}"
@@ -75,6 +81,7 @@ impl OrderedRetries {
         if latest.is_some() && !self.settled.contains(&job) {
             self.failed
                 .insert(job, history.now + delay * u32::from(is_current));
+            self.failed_at.insert(job, history.now);
         }
     }
 
@@ -93,6 +100,7 @@ impl OrderedRetries {
                 {
                     failing.insert(index);
                     self.failed.insert(job, Duration::ZERO);
+                    self.failed_at.insert(job, history.now);
                 }
             }
             How::Ack => {

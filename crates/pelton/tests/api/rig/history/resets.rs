@@ -108,6 +108,13 @@ impl History<'_> {
         }
     }
 
+    /// Returns whether steps back may have put the wall clock before an entry's delivery time, at
+    /// `since` or later.
+    pub(in crate::rig) fn may_be_delayed_again(&self, entry: usize, since: Duration) -> bool {
+        let is_ahead = |due| since < due + self.wall_lag + Duration::from_millis(2);
+        !self.wall_lag.is_zero() && self.entries[entry].due.is_some_and(is_ahead)
+    }
+
     /// Drops all that is known about a topic, which starts empty.
     pub(super) fn forget(&mut self, topic: usize) {
         for &entry in &self.topics[topic].entries {

@@ -45,7 +45,10 @@ impl History<'_> {
             };
             let is_waiting =
                 matches!(job.state, State::Waiting { .. }) && !job.is_optional && !is_new;
+            let mut may_lack_parts = may_be_thinned;
             if is_rewind && is_ahead == Some(false) {
+                // A rewind leaves an earlier batch as it was, so its acked messages need not come again.
+                may_lack_parts |= entry.messages > 1 && job.messages != Some(entry.messages);
                 // It comes again unless the shard had its ack.
                 let is_acked = job.state == State::Done && job.changed <= flushed;
                 is_ahead = (is_waiting || is_acked).then_some(is_waiting);
@@ -64,7 +67,7 @@ impl History<'_> {
             // A seek erases all attempts except crashes.
             *job = Job {
                 state,
-                messages: (is_kept && !may_be_thinned).then_some(entry.messages),
+                messages: (is_kept && !may_lack_parts).then_some(entry.messages),
                 is_optional: is_ahead != Some(true) || !is_kept,
                 is_loose: false,
                 deaths: job.deaths + crashes + u32::from(job.is_unfinished() && job.starts > 0),

@@ -8,7 +8,7 @@ use pelton::SubscriptionKind::KeyShared;
 
 use super::Checker;
 use crate::rig::event::{Event, How};
-use crate::rig::history::History;
+use crate::rig::history::{History, State};
 
 #[derive(Default)]
 pub(super) struct OrderedRetries {
@@ -35,6 +35,10 @@ impl OrderedRetries {
                 earliest <= history.now,
                 "s{sub} retries entry {entry} before {earliest:?}"
             );
+        }
+        // A stale delivery has completed the entry, so this one is a duplicate that was prefetched before.
+        if history.job(sub, entry).state == State::AckedLate {
+            return;
         }
         let (later, is_keyed) = (
             &history.entries[entry],

@@ -177,6 +177,13 @@ impl Simulation {
         self.world.take_written_keys()
     }
 
+    /// Returns whether a [`Fault::Sync`] has struck the shard's disk since the last crash.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_failed_sync(&self, shard: usize) -> bool {
+        self.world.has_failed_sync(shard)
+    }
+
     /// Opens a single-shard engine on the simulated disk.
     ///
     /// # Errors
@@ -294,6 +301,8 @@ impl Simulation {
     }
 
     /// Simulates a process crash. Written data survives, memory is lost, and handles are closed.
+    ///
+    /// If a sync has failed, that shard's unsynced data may be lost as in a power cut.
     pub fn kill(&self, driver: Driver) {
         self.crash(driver, false);
     }

@@ -168,6 +168,12 @@ impl World {
         }
     }
 
+    /// Returns whether a sync of a shard's disk has failed since the last crash.
+    #[must_use]
+    pub fn has_failed_sync(&self, shard: usize) -> bool {
+        self.inner.borrow().devices[shard].disk.sync_failed
+    }
+
     /// Removes the shard's spools, as a clean shutdown does.
     pub(crate) fn remove_spools(&self) {
         if let Some(mut inner) = self.current() {

@@ -140,6 +140,8 @@ pub(super) enum Event {
     Stopped {
         ending: Ending,
         is_clean: bool,
+        /// The topics with a partition on a shard whose disk has failed a sync in this run.
+        failed_syncs: Vec<usize>,
     },
     /// After a restart, the backlog of each subscription has these entries.
     Found {

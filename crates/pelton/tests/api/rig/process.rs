@@ -201,6 +201,14 @@ impl<'w> Process<'w> {
         (0..self.plan.subs.len()).filter(exists).collect()
     }
 
+    /// Returns the topics with a partition on a shard whose disk has failed a sync in this run.
+    pub(super) fn topics_with_failed_syncs(&self) -> Vec<usize> {
+        let has_failed = |part: &Topic| self.world.has_failed_sync(part.shard());
+        (0..self.topics.len())
+            .filter(|&it| self.topics[it].parts.iter().any(has_failed))
+            .collect()
+    }
+
     /// Ends the process without another turn. The disks then have room.
     pub(super) fn crash(&mut self, ending: Ending) {
         let driver = self.driver.take().unwrap();

@@ -206,6 +206,7 @@ impl<'r, 'w> Run<'r, 'w> {
         } else if ending == Ending::Interrupt {
             self.process.driver().shutdown(LONG);
         }
+        let failed_syncs = self.process.topics_with_failed_syncs();
         if is_clean && self.world.one_in(2) {
             self.process.crash(Ending::PowerCut);
         } else {
@@ -218,7 +219,11 @@ impl<'r, 'w> Run<'r, 'w> {
             !is_waiting,
             "a send or a write of a stopped engine has no outcome"
         );
-        self.record(Event::Stopped { ending, is_clean });
+        self.record(Event::Stopped {
+            ending,
+            is_clean,
+            failed_syncs,
+        });
     }
 
     pub(super) fn is_broken(&self) -> bool {

@@ -57,7 +57,7 @@ pub(super) struct Entry {
     pub(super) placed: u64,
     /// Whether it survives a power cut.
     pub(super) is_synced: bool,
-    /// Whether a power cut or the end of its topic may have lost it.
+    /// Whether a power cut, a failed sync or the end of its topic may have lost it.
     pub(super) may_be_lost: bool,
 }
 
@@ -370,7 +370,11 @@ impl<'p> History<'p> {
             Event::Deleted { topic } => self.forget(topic),
             Event::ClockStepped { ms } => self.step_clock(ms),
             Event::Broken => self.is_broken = true,
-            Event::Stopped { ending, is_clean } => self.stop(ending, is_clean),
+            Event::Stopped {
+                ending,
+                is_clean,
+                ref failed_syncs,
+            } => self.stop(ending, is_clean, failed_syncs),
             Event::Found { ref backlogs } => self.adopt(backlogs),
         }
     }

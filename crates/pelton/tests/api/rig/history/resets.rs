@@ -138,7 +138,7 @@ impl History<'_> {
         }
     }
 
-    pub(super) fn stop(&mut self, ending: Ending, is_clean: bool) {
+    pub(super) fn stop(&mut self, ending: Ending, is_clean: bool, failed_syncs: &[usize]) {
         self.restarts += 1;
         self.crashes += u32::from(!is_clean);
         let is_crash_counted = !is_clean && self.crashes > FREE_CRASHES;
@@ -147,7 +147,10 @@ impl History<'_> {
                 self.forget(topic);
                 continue;
             }
-            let loses_cache = ending == Ending::PowerCut && plan.durability == Durability::Written;
+            // A failed sync loses entries as a power cut does, however the process ends. The kernel
+            // marks their pages clean without having written them, and recovery reads the disk.
+            let loses_unsynced = ending == Ending::PowerCut || failed_syncs.contains(&topic);
+            let loses_cache = loses_unsynced && plan.durability == Durability::Written;
             for &entry in &self.topics[topic].entries {
                 let entry = &mut self.entries[entry];
                 entry.is_synced |= is_clean;

@@ -6,7 +6,7 @@ use pelton_storage::{Durability, Log, SubKey, TopicSlot};
 
 use crate::api::{
     ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION, CONSUME_READER_PREFIX, Policy, RequestError,
-    Resource, Subscribe, TopicId, TopicSummary, split_partition,
+    Resource, Subscribe, TopicId, TopicSummary, is_returned_to_another, split_partition,
 };
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -81,6 +81,12 @@ pub(crate) struct SubInfo {
 }
 
 impl SubInfo {
+    /// Returns whether an entry with these properties is a letter that was returned to another subscription.
+    #[inline(never)]
+    pub(in crate::subscription) fn skips_letter(&self, properties: &[u8]) -> bool {
+        self.durable && is_returned_to_another(properties, &self.name)
+    }
+
     /// Returns whether it is the reader of a command or of the admin API, which must release nothing.
     pub(crate) fn only_looks(&self) -> bool {
         let prefixes = [ADMIN_READER_PREFIX, CONSUME_READER_PREFIX];

@@ -345,9 +345,8 @@ impl Subscription {
                     // have inherited acks, or another subscription's letter has to start a run of its own.
                     let slot = first_slot + taken.count;
                     let is_chunk = || Chunk::at(block, slot).is_some();
-                    if taken.count > 0
-                        && (size.messages > 1 || is_chunk() || self.skips_letter(block, slot))
-                    {
+                    let is_skipped = || self.info.skips_letter(block.properties(slot));
+                    if taken.count > 0 && (size.messages > 1 || is_chunk() || is_skipped()) {
                         return false;
                     }
                 }

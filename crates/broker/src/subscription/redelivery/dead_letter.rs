@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pelton_storage::{EntryBuf, Place};
 
 use super::letters::Copier;
-use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, TopicId, is_returned_to_another};
+use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, TopicId};
 use crate::context::Ctx;
 use crate::dead_letter::{COPIES_PER_TURN, DeadEntry, DeadReason, SendOutcome, counter_of};
 use crate::subscription::Subscription;
@@ -236,12 +236,6 @@ impl Subscription {
         }
     }
 
-    /// Returns whether an entry is a letter that was returned to another subscription, and is not for this one.
-    #[inline(never)]
-    pub(in crate::subscription) fn skips_letter(&self, block: &EntryBuf, at: u32) -> bool {
-        self.info.durable && is_returned_to_another(block.properties(at), &self.info.name)
-    }
-
     /// Acks the messages of a dead letter that were acked in its original batch, or the placeholders of a
     /// thinned batch, or in a replay a letter that was returned to another subscription. Returns false if no
     /// others are left.
@@ -253,7 +247,7 @@ impl Subscription {
         at: u32,
         cx: &mut Ctx,
     ) -> bool {
-        if self.skips_letter(block, at) {
+        if self.info.skips_letter(block.properties(at)) {
             self.ack(ordinal..ordinal + 1, cx);
             return false;
         }

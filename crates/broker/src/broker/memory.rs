@@ -48,17 +48,20 @@ impl Broker {
     /// each [page](Broker::memory_page), which a report subtracts.
     pub fn log_memory(&mut self) -> MemoryUse {
         self.cx.log.reclaim_deliveries();
-        self.cx.log.resident_memory()
+        let mut memory = self.cx.log.resident_memory();
+        // These belong to no topic, and are kept for reuse like the log's empty buffers.
+        memory.free += self.cx.sampler.list_bytes() as u64;
+        memory
     }
 
-    /// Estimates the memory of the next few topics, whose names follow `after`. The first page includes what all
-    /// topics share.
+    /// Estimates the memory of the next few topics, whose names follow `after`. The first page includes the
+    /// vacant slots for subscriptions.
     #[must_use]
     pub fn memory_page(&self, after: &str) -> Paged<TopicMemory> {
         let Paged { content, next } = self.detailed_page(after);
         let (mut sum, log) = (TopicMemory::default(), &self.cx.log);
         if after.is_empty() {
-            sum.state = (self.subs.vacant_bytes() + self.cx.sampler.list_bytes()) as u64;
+            sum.state = self.subs.vacant_bytes() as u64;
         }
         for topic in content {
             let slot = topic.info().slot;

@@ -43,7 +43,7 @@ pub struct MemoryStats {
     /// Subscription state for unacked and delayed entries with their index records, and for the acks
     /// between them. It includes the ids of idempotent sends.
     pub tracking: u64,
-    /// Empty buffers that are kept for reuse.
+    /// Empty buffers that are kept for reuse, and the lists of latency samples that subscriptions borrow.
     pub free: u64,
     /// An estimate of the state of topics and subscriptions. It is outside the limit.
     pub topics: u64,

@@ -234,7 +234,9 @@ impl Clock {
                 let us = system_time_us();
                 (us / 1_000, us % 1_000 * 1_000)
             }
-            Source::Manual(_) => (self.wall_ms(), 0),
+            // A manual wall clock has only whole milliseconds, which begin with those of its monotonic clock.
+            // With 0 here, a time that is extrapolated from this reading would lag by up to a millisecond.
+            Source::Manual(_) => (self.wall_ms(), self.now_ns() % 1_000_000),
         }
     }
 }

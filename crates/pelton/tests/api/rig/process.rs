@@ -134,7 +134,9 @@ impl<'w> Process<'w> {
             if self.is_exhausted && waited > ms(20) {
                 self.make_room();
             }
-            self.run_for(waited / 4 + Duration::from_micros(30));
+            // A peek asks for its next 64 entries only when it is polled. If the pauses kept growing, a long
+            // page would use up the patience although the engine answers each request at once.
+            self.run_for((waited / 4 + Duration::from_micros(30)).min(ms(250)));
         }
     }
 

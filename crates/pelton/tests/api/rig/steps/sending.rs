@@ -492,21 +492,20 @@ impl Run<'_, '_> {
             let may_pass = it.is_compacted && self.has_waiting(at);
             has_subs && it.partitions == 0 && it.limits.iter().all(may_hold) && !may_pass
         })?;
+        // A producer that numbers its messages stops at its first refusal, as on a full disk. That ends the
+        // contest, because the other one then has the topic to itself.
         let open = |run: &Self| {
             let can_store =
                 |it: &Outlet| it.is_open_on(topic) && !it.has_stopped && !it.is_refusing;
-            Vec::from_iter((0..run.outlets.len()).filter(|&it| can_store(&run.outlets[it])))
+            let all = (0..run.outlets.len()).filter(|&it| can_store(&run.outlets[it]));
+            <[usize; 2]>::try_from(Vec::from_iter(all)).ok()
         };
-        let stored = |run: &Self| {
-            <[usize; 2]>::try_from(open(run))
-                .ok()
-                .map(|all| all.map(|it| run.outlets[it].stored))
-        };
+        let stored = |run: &Self| Some(open(run)?.map(|it| run.outlets[it].stored));
         let before = stored(self)?;
         for _ in 0..100 {
             for which in 0..2 {
-                for _ in self.outlets[open(self)[which]].waiting.len()..20 {
-                    let at = open(self)[which];
+                for _ in self.outlets[open(self)?[which]].waiting.len()..20 {
+                    let at = open(self)?[which];
                     self.add_and_send(at, self.new_entry(at, Some(0), 100));
                 }
             }

@@ -31,6 +31,8 @@ pub(in crate::rig) struct Attempt {
     pub(in crate::rig) is_in_write: bool,
     /// Its consumer has closed, so its ack may not count.
     is_orphan: bool,
+    /// It may have timed out unseen before a `retry_now`, which has then ended its backoff.
+    pub(super) may_skip_backoff: bool,
 }
 
 impl History<'_> {
@@ -65,6 +67,7 @@ impl History<'_> {
             is_repeated: false,
             is_in_write: false,
             is_orphan: false,
+            may_skip_backoff: false,
         });
         self.attempts.len() - 1
     }
@@ -255,6 +258,12 @@ impl History<'_> {
         (self.job(by.sub, entry).nacks).map(|it| self.plan.subs[by.sub].backoff_after(it))
     }
 
+    /// Returns the earliest time of the retry if an attempt times out.
+    fn earliest_after_timeout(&self, attempt: usize) -> Duration {
+        let of = &self.attempts[attempt];
+        of.until + self.backoff(attempt)[0] * u32::from(!of.may_skip_backoff)
+    }
+
     /// Ends a running attempt now, unless its timeout has come first.
     pub(super) fn fail(
         &mut self,
@@ -269,8 +278,8 @@ impl History<'_> {
             deliveries,
         };
         if !self.is_current(attempt) {
-            let (until, backoff) = (self.attempts[attempt].until, self.backoff(attempt));
-            failure.due[0] = failure.due[0].min(until + backoff[0]);
+            let backoff = self.backoff(attempt);
+            failure.due[0] = failure.due[0].min(self.earliest_after_timeout(attempt));
             failure.due[1] = failure.due[1].max(self.now + self.plan.slack + backoff[1]);
             (failure.nacks[1], failure.deliveries[1]) = (1, 1);
         }
@@ -280,7 +289,10 @@ impl History<'_> {
     fn time_out(&mut self, attempt: usize) {
         let (until, backoff) = (self.attempts[attempt].until, self.backoff(attempt));
         let failure = Failure {
-            due: [until + backoff[0], until + TIMEOUT_LATE_MAX + backoff[1]],
+            due: [
+                self.earliest_after_timeout(attempt),
+                until + TIMEOUT_LATE_MAX + backoff[1],
+            ],
             nacks: [1; 2],
             deliveries: [1; 2],
         };

@@ -104,9 +104,12 @@ impl History<'_> {
     pub(super) fn retry_now(&mut self, sub: usize, chosen: Chosen, backing_off: &[usize]) {
         let (now, jobs) = (self.now, self.subs[sub].jobs.iter());
         let retried = jobs.filter(|it| it.1.starts > 0 && self.is_chosen(*it.0, chosen));
-        let waiting = retried.filter(|it| matches!(it.1.state, State::Waiting { .. }));
-        for entry in Vec::from_iter(waiting.map(|it| *it.0)) {
-            if let State::Waiting { earliest, latest } = &mut self.change(sub, entry).state {
+        let unfinished = retried.filter(|it| it.1.is_unfinished());
+        for entry in Vec::from_iter(unfinished.map(|it| *it.0)) {
+            if let State::Running { attempt } = self.job(sub, entry).state {
+                let running = &mut self.attempts[attempt];
+                running.may_skip_backoff |= running.until <= now;
+            } else if let State::Waiting { earliest, latest } = &mut self.change(sub, entry).state {
                 *earliest = Duration::ZERO;
                 if backing_off.contains(&entry) {
                     *latest = now.min(*latest);

@@ -36,14 +36,15 @@ impl OrderedRetries {
                 "s{sub} retries entry {entry} before {earliest:?}"
             );
         }
-        // A stale delivery has completed the entry, so this one is a duplicate that was prefetched before.
-        if history.job(sub, entry).state == State::AckedLate {
-            return;
-        }
         let (later, is_keyed) = (
             &history.entries[entry],
             history.plan.subs[sub].kind == KeyShared,
         );
+        // A stale delivery has completed the entry, so this one is a duplicate that was prefetched before.
+        // The rewind of a key recalls only unacked entries, but any other rewind voids the whole queue.
+        if is_keyed && history.job(sub, entry).state == State::AckedLate {
+            return;
+        }
         for (&(_, failed), _) in self.failed.range((sub, 0)..=(sub, usize::MAX)) {
             let earlier = &history.entries[failed];
             let is_behind = later.partition == earlier.partition

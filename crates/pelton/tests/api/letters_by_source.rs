@@ -180,18 +180,24 @@ fn each_source_has_its_own_letters_in_a_named_topic_and_in_its_earlier_one() {
     assert_eq!(list(&mut fixture, (&failures, "dlq")).0, "b");
 }
 
+/// Makes the fixture's topic keep its acked messages, and returns it.
+fn retain(fixture: &mut Fixture) -> Topic {
+    let topic = fixture.topic.clone();
+    let retained = topic.update_policy_async(|it| {
+        it.retention = Retention {
+            retention_time_in_minutes: 60,
+            retention_size_in_mb: 100,
+        }
+    });
+    fixture.driver.run_until(retained).unwrap();
+    topic
+}
+
 #[test]
 fn a_replay_has_no_letter_that_was_returned_to_another_subscription() {
     for durability in [Memory, Synced] {
         let mut fixture = Fixture::new(durability);
-        let topic = fixture.topic.clone();
-        let retained = topic.update_policy_async(|it| {
-            it.retention = Retention {
-                retention_time_in_minutes: 60,
-                retention_size_in_mb: 100,
-            }
-        });
-        fixture.driver.run_until(retained).unwrap();
+        let topic = retain(&mut fixture);
         let mut worker = fixture.join(Shared, |it| it);
         give_up(&mut fixture, (&topic, "a"), "012");
         // The letter of a returned letter must be found too.
@@ -211,14 +217,7 @@ fn a_replay_has_no_letter_that_was_returned_to_another_subscription() {
 #[test]
 fn a_replay_from_the_disk_skips_the_letters_of_others_between_its_messages() {
     let mut fixture = Fixture::new(Synced);
-    let topic = fixture.topic.clone();
-    let retained = topic.update_policy_async(|it| {
-        it.retention = Retention {
-            retention_time_in_minutes: 60,
-            retention_size_in_mb: 100,
-        }
-    });
-    fixture.driver.run_until(retained).unwrap();
+    let topic = retain(&mut fixture);
     give_up(&mut fixture, (&topic, "a"), "012");
     let returned = topic.begin_return_dead_letters("a", Letters::All);
     assert_eq!(fixture.driver.run_until(returned), Ok(3));

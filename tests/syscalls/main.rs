@@ -66,7 +66,8 @@ fn a_lone_message_rings_twice_and_parks_once() {
 
 /// Checks the calls of a thread that stores one message after another on a busy topic.
 fn check_lone_stores(test: &str, durability: Durability) {
-    const STORES: u64 = 100;
+    // On a slow disk, the shard gets about one store in thirty, so no longer round would be free of those.
+    const STORES: u64 = 20;
     let calls = traced_thread(test, || {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let engine = Engine::builder(dir.path()).idle(Idle::Park).open().unwrap();

@@ -24,7 +24,9 @@ impl Engine {
     /// - A delivery shares a buffer of up to 256 KiB with its neighbours, and keeps all of it in
     ///   memory. Once such buffers take an eighth of the backlog's part (a quarter without a
     ///   directory), each small entry is copied as the program receives it, so that long jobs hold
-    ///   up no others. An Exclusive or Failover consumer that acks in order needs no copies.
+    ///   up no others. That begins sooner for a subscription whose unacked messages are scattered
+    ///   over a backlog that is half full. An Exclusive or Failover consumer that acks in order
+    ///   needs no copies.
     /// - While deliveries fill their part, a consumer prefetches only 2 to 64 KiB of small entries,
     ///   as a copy, and gets more when it has received those.
     /// - A producer's queue counts 512 bytes for each slot, once it has more than 16 or overflows.

@@ -87,35 +87,43 @@ fn receive(consumer: &mut Consumer) -> Delivery {
 }
 
 /// Each message that the consumer holds lies in a block of its own.
-fn hold_one_of_each_burst(durability: Durability, kind: SubscriptionKind) {
+fn hold_one_of_each_burst(durability: Durability, kind: SubscriptionKind, topics: usize) {
     let bursts = volume(600, 6_000);
     let scene = Scene::new(durability);
-    let topic = scene.topic(0);
-    let builder = topic.subscribe("s").kind(kind);
-    let mut consumer = builder.window(4 * bursts as u32).open().unwrap();
-    let mut producer = topic.producer().open().unwrap();
-    let held = Vec::from_iter((0..bursts).map(|_| {
+    let mut handles = Vec::from_iter((0..topics).map(|number| {
+        let topic = scene.topic(number);
+        let builder = topic.subscribe("s").kind(kind);
+        let consumer = builder.window(4 * bursts as u32).open().unwrap();
+        (topic.producer().open().unwrap(), consumer)
+    }));
+    let held = Vec::from_iter((0..bursts).map(|burst| {
+        let (producer, consumer) = &mut handles[burst % topics];
         (0..70).for_each(|_| drop(producer.send([7; 1_000]).unwrap()));
         producer.flush().unwrap();
-        (1..70).for_each(|_| receive(&mut consumer).ack());
-        receive(&mut consumer)
+        (1..70).for_each(|_| receive(consumer).ack());
+        receive(consumer)
     }));
-    scene.check(4, held.len() * 1_400);
+    scene.check(4 * topics, held.len() * 1_400);
 }
 
 #[test]
 fn a_shared_consumer_holds_messages_of_a_durable_stream() {
-    in_own_process(|| hold_one_of_each_burst(Synced, SubscriptionKind::Shared));
+    in_own_process(|| hold_one_of_each_burst(Synced, SubscriptionKind::Shared, 1));
 }
 
 #[test]
 fn an_exclusive_consumer_holds_messages_of_a_written_stream() {
-    in_own_process(|| hold_one_of_each_burst(Written, SubscriptionKind::Exclusive));
+    in_own_process(|| hold_one_of_each_burst(Written, SubscriptionKind::Exclusive, 1));
 }
 
 #[test]
 fn a_shared_consumer_holds_messages_of_a_stream_in_memory() {
-    in_own_process(|| hold_one_of_each_burst(Memory, SubscriptionKind::Shared));
+    in_own_process(|| hold_one_of_each_burst(Memory, SubscriptionKind::Shared, 1));
+}
+
+#[test]
+fn shared_consumers_hold_messages_of_several_streams_in_memory() {
+    in_own_process(|| hold_one_of_each_burst(Memory, SubscriptionKind::Shared, 8));
 }
 
 #[test]

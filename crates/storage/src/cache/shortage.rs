@@ -2,10 +2,14 @@
 
 use std::ops::Range;
 
+use super::Cache;
 use super::buffer::EntryBuf;
 use super::limits::{BacklogLimit, SharedMemoryLimit};
-use super::pool::{CLASS_GROW_MAX, class_bytes};
-use super::{Cache, Home};
+use super::pool::{CLASS_GROW_MAX, shared_charge};
+
+/// Workers ack a little out of order all the time. So copies are not worth it for a topic that would keep only this part
+/// of the backlog in use.
+const HARMLESS_DIVISOR: u64 = 256;
 
 /// The rules of a log for a full backlog, and for [deliveries that are short of memory](crate::Log::is_short_for_deliveries).
 #[derive(Clone, Copy, Debug)]
@@ -38,13 +42,18 @@ impl Shortage<'_> {
         self.0.copies.copy(buffer, slots)
     }
 
-    /// Returns whether deliveries would be short of memory once `entries` of a memory topic were all that still needs
-    /// their buffers. Those lie among buffers of `span_bytes`.
+    /// Returns whether the backlog is half full, and `entries` that are scattered over a memory topic could keep most of
+    /// that topic's part in use. `bytes` returns the memory of the buffers among which they lie, and that of the topic.
+    ///
+    /// Each topic is judged by its own part, because many can fill the backlog together.
     #[must_use]
-    pub fn would_be_short(self, entries: u64, span_bytes: impl FnOnce() -> u64) -> bool {
-        let (lent, limit) = self.0.delivery_memory(Home::Memory);
-        let room = limit.saturating_sub(lent);
-        entries.saturating_mul(class_bytes(CLASS_GROW_MAX) as u64) > room && span_bytes() > room
+    pub fn may_be_pinned(self, entries: u64, bytes: impl FnOnce() -> (u64, u64)) -> bool {
+        let (used, limit) = self.0.backlog_memory();
+        used > limit / 2 && {
+            let (span, all) = bytes();
+            let pinned = span.min(entries.saturating_mul(shared_charge(CLASS_GROW_MAX)));
+            pinned > (all / 2).max(limit / HARMLESS_DIVISOR)
+        }
     }
 
     /// Returns how often [`crate::Log::admit_delivery`] has refused.

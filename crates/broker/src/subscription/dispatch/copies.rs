@@ -1,4 +1,4 @@
-//! Has consumers copy what they receive, while deliveries keep much memory in use.
+//! Has consumers copy what they receive, while deliveries keep much memory in use or are about to.
 //!
 //! A delivery shares the buffer of its entry, so a job of 1 kB that runs for an hour can keep 256 KiB for
 //! that long. Its application may be reading the payload, so the shard cannot move it afterwards. Instead,
@@ -18,12 +18,14 @@ use crate::subscription::cursor::window::Window;
 #[inline(always)]
 pub(super) fn may_pin_backlog(window: &Window, slot: TopicSlot, log: &Log) -> bool {
     #[inline(never)]
-    fn would_be_short(window: &Window, slot: TopicSlot, log: &Log) -> bool {
-        let bytes_from = |ordinal| log.memory_bytes_from(slot, ordinal);
-        let span_bytes = || bytes_from(window.floor()).saturating_sub(bytes_from(window.end()));
-        (log.shortage()).would_be_short(window.acked_ranges(), span_bytes)
+    fn may_be_pinned(window: &Window, slot: TopicSlot, log: &Log) -> bool {
+        log.shortage().may_be_pinned(window.acked_ranges(), || {
+            let [all, unread] =
+                [window.floor(), window.end()].map(|it| log.memory_bytes_from(slot, it));
+            (all.saturating_sub(unread), all)
+        })
     }
-    window.acked_ranges() > 0 && would_be_short(window, slot, log)
+    window.acked_ranges() > 0 && may_be_pinned(window, slot, log)
 }
 
 /// Asks a consumer to copy the entries of its next run, and those that it has prefetched.

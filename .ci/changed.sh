@@ -62,10 +62,10 @@ c_server() {
 # Each packaged crate builds by itself, and Pelton works as a git dependency.
 packaging_sources() { bash tests/packaging.sh verified git; }
 
-# Twenty kills at each step of the operations on a spread topic, on two clusters.
+# Twenty kills at each step of the operations on a spread topic, on two clusters. PART gives each its own ports.
 cluster_kills() {
-  printf '%s\n' "kill_creating kill_deleting" "kill_raising kill_unsubscribing late_step" |
-    PELTON=${optimized:?} xargs -P 2 -L 1 bash tests/cluster/run.sh
+  printf 'PART=%s bash tests/cluster/run.sh %s\n' 1/2 "kill_creating kill_deleting" 2/2 "kill_raising kill_unsubscribing late_step" |
+    PELTON=${optimized:?} xargs -P 2 -L 1 env
 }
 
 # A test must catch each one-line fault in a crate. `tests` checks that the faults all still apply.

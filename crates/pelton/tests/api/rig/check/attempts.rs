@@ -17,10 +17,16 @@ pub(super) struct Attempts {
 
 impl Checker for Attempts {
     fn check(&mut self, event: &Event, history: &History<'_>) {
-        if let Event::Sought { sub, to, .. } = *event {
-            match to {
-                InitialPosition::Earliest => self.moved_ahead.remove(&sub),
-                _ => self.moved_ahead.insert(sub),
+        if let Event::Sought {
+            sub,
+            to,
+            is_new,
+            is_rewind: false,
+        } = *event
+        {
+            match is_new || to == InitialPosition::Earliest {
+                true => self.moved_ahead.remove(&sub),
+                false => self.moved_ahead.insert(sub),
             };
         }
         let Event::Started {

@@ -14,10 +14,8 @@ use crate::rig::history::{History, State};
 pub(super) struct OrderedRetries {
     /// The first attempt of the last delivery of each entry and its redelivery count, by subscription and entry.
     latest: BTreeMap<(usize, usize), (usize, u32)>,
-    /// The entries that have failed and not started since, with the earliest time of the retry.
-    failed: BTreeMap<(usize, usize), Duration>,
-    /// When each entry last failed.
-    failed_at: BTreeMap<(usize, usize), Duration>,
+    /// The entries that have failed and not started since, with the time of that and the earliest of the retry.
+    failed: BTreeMap<(usize, usize), (Duration, Duration)>,
     /// The entries that may have left their subscriptions.
     settled: BTreeSet<(usize, usize)>,
     /// For the entries that are received message by message: the last index, and those that have failed.
@@ -30,7 +28,7 @@ pub(super) struct OrderedRetries {
 
 impl OrderedRetries {
     fn on_start(&mut self, sub: usize, entry: usize, history: &History<'_>) {
-        if let Some(earliest) = self.failed.remove(&(sub, entry)) {
+        if let Some((_, earliest)) = self.failed.remove(&(sub, entry)) {
             assert!(
                 earliest <= history.now,
                 "s{sub} retries entry {entry} before {earliest:?}"
@@ -45,14 +43,13 @@ impl OrderedRetries {
         if is_keyed && history.job(sub, entry).state == State::AckedLate {
             return;
         }
-        for (&(_, failed), _) in self.failed.range((sub, 0)..=(sub, usize::MAX)) {
+        for (&(_, failed), &(failed_at, _)) in self.failed.range((sub, 0)..=(sub, usize::MAX)) {
             let earlier = &history.entries[failed];
             let is_behind = later.partition == earlier.partition
                 && later.position > earlier.position
                 && (!is_keyed || (later.key.is_some() && later.key == earlier.key));
             // If the clock is set back to before its delivery time, the entry leaves the order until then.
-            let may_have_left =
-                history.may_be_delayed_again(failed, self.failed_at[&(sub, failed)]);
+            let may_have_left = history.may_be_delayed_again(failed, failed_at);
             assert!(
                 !(is_behind
                     && !may_have_left
@@ -84,9 +81,10 @@ impl OrderedRetries {
         // The nack of a stale delivery is ignored, and with it its delay.
         let is_current = plan.members == 1 && by.timeout.is_none() && stale_end <= Some(attempt);
         if latest.is_some() && !self.settled.contains(&job) {
-            self.failed
-                .insert(job, history.now + delay * u32::from(is_current));
-            self.failed_at.insert(job, history.now);
+            self.failed.insert(
+                job,
+                (history.now, history.now + delay * u32::from(is_current)),
+            );
         }
     }
 
@@ -104,8 +102,7 @@ impl OrderedRetries {
                     && !self.settled.contains(&job)
                 {
                     failing.insert(index);
-                    self.failed.insert(job, Duration::ZERO);
-                    self.failed_at.insert(job, history.now);
+                    self.failed.insert(job, (history.now, Duration::ZERO));
                 }
             }
             How::Ack => {
@@ -134,7 +131,7 @@ impl Checker for OrderedRetries {
             Event::Retried { sub, chosen, .. } => {
                 let own = self.failed.range_mut((sub, 0)..=(sub, usize::MAX));
                 (own.filter(|it| history.is_chosen(it.0.1, chosen)))
-                    .for_each(|it| *it.1 = Duration::ZERO);
+                    .for_each(|it| it.1.1 = Duration::ZERO);
             }
             Event::Started {
                 attempt,

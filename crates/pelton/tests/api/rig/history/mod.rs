@@ -403,9 +403,7 @@ impl<'p> History<'p> {
                 entry.expires_ms[1] = entry.expires_ms[1].min(latest_ms);
             }
         }
-        let due = entry
-            .due
-            .map(|it| it + self.wall_lag + Duration::from_millis(2));
+        let due = self.latest_due(serial);
         for (sub, _) in self.plan.subs_of(entry.topic) {
             let Some(job) = self.subs[sub].jobs.get_mut(&serial) else {
                 continue;

@@ -114,8 +114,12 @@ impl History<'_> {
     /// Returns whether steps back may have put the wall clock before an entry's delivery time, at
     /// `since` or later.
     pub(in crate::rig) fn may_be_delayed_again(&self, entry: usize, since: Duration) -> bool {
-        let is_ahead = |due| since < due + self.wall_lag + Duration::from_millis(2);
-        !self.wall_lag.is_zero() && self.entries[entry].due.is_some_and(is_ahead)
+        !self.wall_lag.is_zero() && self.latest_due(entry).is_some_and(|it| since < it)
+    }
+
+    /// Returns when a delayed entry is due at the latest, after the steps back so far.
+    pub(super) fn latest_due(&self, entry: usize) -> Option<Duration> {
+        Some(self.entries[entry].due? + self.wall_lag + Duration::from_millis(2))
     }
 
     /// Drops all that is known about a topic, which starts empty.

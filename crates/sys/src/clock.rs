@@ -293,6 +293,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_manual_clock_reports_the_fraction_of_its_millisecond() {
+        let (clock, manual) = Clock::manual();
+        manual.set_ns(3_700_000);
+        manual.set_wall_ms(1_003);
+        assert_eq!(clock.wall_ms_and_ns(), (1_003, 700_000));
+    }
+
+    #[test]
     fn the_clock_follows_the_kernel_after_the_counter_is_reset_or_jumps() {
         const DAY_NS: u64 = 86_400_000_000_000;
         let (source, counter) = quanta::Clock::mock();

@@ -43,7 +43,7 @@ pub(crate) struct Allocator {
     retry_ns: Option<u64>,
     /// The largest size to which segments can grow outside the disk's margin.
     affordable_bytes: u64,
-    /// Only the spares for records are replaced.
+    /// Only the spares for records are replaced, unless the disk has been full.
     is_at_margin: bool,
     prezero: Prezero,
     jobs: Vec<(OpId, Job)>,
@@ -78,7 +78,8 @@ impl Allocator {
         &self.size
     }
 
-    /// Keeps new files out of the disk's margin, unless records or a [request](Allocator::request_spare) need them.
+    /// Keeps new files out of the disk's margin, unless records, a [request](Allocator::request_spare) or the end of a
+    /// full disk need them.
     pub(crate) fn follow(&mut self, margin: &Margin) {
         self.is_at_margin = margin.is_reached(self.size.current());
         // Growing takes a new set of spares and a larger ballast.

@@ -393,6 +393,7 @@ impl<'p> History<'p> {
     }
 
     fn set_outcome(&mut self, serial: usize, outcome: Outcome) {
+        let due = self.latest_due(serial);
         let entry = &mut self.entries[serial];
         let plan = &self.plan.topics[entry.topic];
         if let Outcome::Stored(_) = outcome {
@@ -403,7 +404,6 @@ impl<'p> History<'p> {
                 entry.expires_ms[1] = entry.expires_ms[1].min(latest_ms);
             }
         }
-        let due = self.latest_due(serial);
         for (sub, _) in self.plan.subs_of(entry.topic) {
             let Some(job) = self.subs[sub].jobs.get_mut(&serial) else {
                 continue;

@@ -268,14 +268,20 @@ fn a_read_only_disk_is_refused_and_unchanged() {
     drop(sent.check(&dir));
 }
 
-/// Checks the behavior of an engine whose log is poisoned.
-fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent) {
+/// Checks the behavior of an engine whose log is poisoned. `is_awaited` says that receipts wait for what has failed.
+fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent, is_awaited: bool) {
     let error = sent.send_error.clone().expect("the log rejects writes");
     assert!(matches!(error, SendError::Poisoned { .. }), "{error}");
     check_text(&error, &["/shard-0/seg-", "open the engine again"]);
-    let error = sent.receipt_error.clone().expect("one was in flight");
-    assert!(matches!(error, ReceiptError::Unknown { .. }), "{error}");
-    check_text(&error, &["/shard-0/seg-", "open the engine again"]);
+    match &sent.receipt_error {
+        Some(ReceiptError::Unknown { .. }) => {}
+        // The sync of `Written` entries can fail at a moment when all that the shard has taken are written.
+        None | Some(ReceiptError::Poisoned { .. }) if !is_awaited => {}
+        other => panic!("an entry was in flight, but its receipt has {other:?}"),
+    }
+    if let Some(error) = &sent.receipt_error {
+        check_text(error, &["/shard-0/seg-", "open the engine again"]);
+    }
     engine.stats().expect("statistics need no disk");
     if let Some(delivery) = consumer.try_recv().expect("the consumer is open") {
         delivery.ack();
@@ -365,7 +371,7 @@ fn write_fails(dir: &Path, durability: Durability) {
     setrlimit(Resource::RLIMIT_FSIZE, 4_096, hard).expect("the limit can be lowered");
     let rest = send(&mut producer, 10_000, MESSAGES_MAX);
     drop(producer);
-    check_poisoned(engine, consumer, &rest);
+    check_poisoned(engine, consumer, &rest, true);
     assert!(rest.receipted.is_empty(), "nothing can have been written");
     setrlimit(Resource::RLIMIT_FSIZE, soft, hard).expect("the limit can be restored");
     sent.refused.extend(rest.refused);
@@ -437,7 +443,7 @@ fn sync_fails(dir: &Path, durability: Durability) -> Sent {
     let sent = send(&mut producer, 0, MESSAGES_MAX);
     println!("{} receipts before it fails", sent.receipted.len());
     drop(producer);
-    check_poisoned(engine, consumer, &sent);
+    check_poisoned(engine, consumer, &sent, durability == Durability::Synced);
     sent
 }
 

@@ -10,7 +10,7 @@ from clients import backlog, connect, read, same, send, subscribe
 from cluster import Cluster
 from faults import report, wait_share
 from node import Node, pelton, topic_path
-from recovery import health, metric, own_nats
+from recovery import check_ready, health, metric, own_nats
 from refusals import refused
 from s3_proxy import (
     Refusal,
@@ -52,7 +52,8 @@ def wait_failing(nodes: list[Node], request_name: str, cause: str) -> None:
     since = time.monotonic()
     for node in nodes:
         until(f"the health of {node.name} names {request_name}", lambda node=node: request_name in health(node).text)
-        same((health(node).status, request("GET", f"{node.admin_url}/admin/v2/brokers/ready").status), (503, 200))
+        check_ready(node)
+        same(health(node).status, 503)
 
     def names_cause() -> bool:
         status = pelton("cluster", "status", "--url", nodes[0].admin_url)

@@ -34,6 +34,17 @@ def health(node):
     return request("GET", f"{node.admin_url}/admin/v2/brokers/health")
 
 
+def check_ready(node):
+    """A busy host can hold up a shard for a second, which fails the probe too. So only that reason is waited out."""
+
+    def probe():
+        answer = request("GET", f"{node.admin_url}/admin/v2/brokers/ready")
+        return "unresponsive" not in answer.text and answer
+
+    answer = until(f"the shards of {node.name} respond", probe)
+    assert answer.status == 200, answer
+
+
 def metric(nodes, name):
     """The sum over these nodes and all labels."""
     pages = "".join(node.call("GET", "/metrics").text for node in nodes)

@@ -4,6 +4,7 @@ mod capacity;
 mod waiting_jobs;
 
 use std::task::{Context, Waker};
+use std::thread::spawn;
 
 use pelton::diagnostics::{MemoryPart, Why};
 use pelton::error::TrySendError;
@@ -11,7 +12,7 @@ use pelton::stats::MemoryStats;
 use pelton::threading::{Clock, Idle};
 use pelton::{Builder, Consumer, Driver, Durability, Engine, Producer, Topic, Verdict};
 
-use crate::common::{LONG, receive, subscribed};
+use crate::common::{LONG, receive, subscribed, until};
 use crate::first_message::FirstMessage;
 
 const MIB: usize = 1 << 20;
@@ -109,22 +110,30 @@ fn an_abandoned_subscription_blocks_only_its_topic_and_is_named() {
         drop(full.subscribe("abandoned").open().unwrap());
         let (other, mut consumer) = subscribed(&engine, "other", "s");
         let count = 60 * MIB / bytes;
-        std::thread::scope(|scope| {
-            let mut producer = full.producer().queue(65_536).open().unwrap();
-            scope.spawn(move || (0..count).for_each(|_| drop(producer.send(vec![1; bytes]))));
-            scope.spawn(|| receive(&mut reader, count).len());
-            wait_until_full(&engine, "full", MemoryPart::Queues);
-            let text = wait_until_full(&engine, "full", MemoryPart::Backlog).to_string();
-            assert!(
-                text.ends_with("topic full, which keeps them for subscription abandoned"),
-                "{text}"
-            );
-            assert_passes(&other, &mut consumer, &[10, 60_000, 5 * MIB, 10]);
-            let all = engine.explain().unwrap();
-            let of_other = all.iter().find(|it| it.topic == "other").unwrap();
-            assert!(!of_other.to_string().contains("memory"), "{of_other}");
-            receive(&mut full.subscribe("abandoned").open().unwrap(), count);
-        });
+        let mut producer = full.producer().queue(65_536).open().unwrap();
+        // A scope would wait for the blocked sender after a failed assertion, so the test would hang.
+        let sending = spawn(move || (0..count).for_each(|_| drop(producer.send(vec![1; bytes]))));
+        let reading = spawn(move || receive(&mut reader, count).len());
+        match bytes {
+            MIB => drop(wait_until_full(&engine, "full", MemoryPart::Queues)),
+            // Just below the topic's 6 MiB, a long queue can be refused the memory to grow. Its producer then
+            // waits for a free slot, which is not reported.
+            _ => until("the queue is full", || {
+                memory(&engine).producer_queues > 11 * MIB as u64 / 2
+            }),
+        }
+        let text = wait_until_full(&engine, "full", MemoryPart::Backlog).to_string();
+        assert!(
+            text.ends_with("topic full, which keeps them for subscription abandoned"),
+            "{text}"
+        );
+        assert_passes(&other, &mut consumer, &[10, 60_000, 5 * MIB, 10]);
+        let all = engine.explain().unwrap();
+        let of_other = all.iter().find(|it| it.topic == "other").unwrap();
+        assert!(!of_other.to_string().contains("memory"), "{of_other}");
+        receive(&mut full.subscribe("abandoned").open().unwrap(), count);
+        sending.join().unwrap();
+        reading.join().unwrap();
         let all = format!("{:?}", engine.explain().unwrap());
         assert!(!all.contains("MemoryFull"), "{all}");
     }
@@ -401,7 +410,7 @@ fn the_tail_cache_borrows_unused_memory_for_a_consumer_that_pauses() {
         let mut other_consumer = other.subscribe("s").window(1).open().unwrap();
         let mut other_producer = other.producer().open().unwrap();
         (0..100).for_each(|_| drop(other_producer.send(vec![0; 120_000]).unwrap()));
-        crate::common::until("the loan is returned", || !send(0));
+        until("the loan is returned", || !send(0));
         receive(&mut other_consumer, 100);
 
         // The consumer has fallen out of the cache, so a larger one would no longer help.

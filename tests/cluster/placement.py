@@ -8,7 +8,7 @@ from cluster import Cluster
 from features import series
 from node import pelton, topic_path
 from processes import kill_all
-from recovery import check_ready
+from recovery import check_ready, health
 from refusals import refused
 from trial import Trial
 from waiting import until
@@ -94,8 +94,8 @@ def capacity(cluster):
     def check_shortage(count):
         left = [str(it["shard"]) for it in cluster.shards() if it["lacks_room"]]
         same(len(left), count)
-        health = request("GET", f"{n1.admin_url}/admin/v2/brokers/health")
-        assert health.status == 503 and f"room for logical shard {', '.join(left)};" in health.text, health
+        answer = health(n1)
+        assert answer.status == 503 and f"room for logical shard {', '.join(left)};" in answer.text, answer
         check_ready(n1)
         same(command(n1, "cluster", "status", status=1).count("no node has room"), count)
         assert "no node has room" in request("PUT", n1.admin_url + topic_path(topics[int(left[0])])).text

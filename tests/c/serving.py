@@ -17,8 +17,12 @@ from with_ctypes import FOREVER, Message, call, lib, opened
 INVALID, NOT_FOUND, BUSY, UNSUPPORTED = 4, 5, 6, 10
 
 
+def option_list(*options):
+    return (c_char_p * (len(options) + 1))(*options)
+
+
 def start(*options):
-    return opened(lib.pelton_server_start, engine, (c_char_p * (len(options) + 1))(*options))
+    return opened(lib.pelton_server_start, engine, option_list(*options))
 
 
 def address(listener):
@@ -61,7 +65,7 @@ while jobs[-1] not in seen[-1:]:
 assert [job for job in seen if job != "unread"] == jobs
 remote.close()
 
-consumer = opened(lib.pelton_consumer_open, topic, b"local", None)
+consumer = opened(lib.pelton_consumer_open, topic, b"local", option_list(b"initial", b"latest"))
 for command in ("genrsa -traditional -out private.pem", "rsa -in private.pem -pubout -out public.pem"):
     subprocess.run(["openssl", *command.split()], check=True, capture_output=True)
 keys = pulsar.CryptoKeyReader("public.pem", "private.pem")

@@ -185,7 +185,9 @@ impl History<'_> {
             }
             job.messages.take_if(|_| !is_stored);
             job.is_letter_put_off |= job.state == State::Dead && job.changed > sub.quiet;
-            job.deaths += u32::from(job.deaths > 0 && job.changed > sub.quiet);
+            // A letter that was put off can be stored after any quiet moment, so this end too can come before its ack.
+            let may_repeat = job.changed > sub.quiet || job.is_letter_put_off;
+            job.deaths += u32::from(job.deaths > 0 && may_repeat);
             let was = job.state;
             job.state = match was {
                 State::Waiting { latest, .. }

@@ -15,8 +15,8 @@ static ALLOCATOR: PerThread = PerThread;
 /// What a shard allocates without reporting it: its lanes, its histograms and its simulated I/O.
 const SHARD_BYTES: u64 = 4 << 20;
 
-/// The growth of the heap that makes a weighing useless.
-const GROWTH_BYTES_MAX: isize = 2 << 20;
+/// The change of the heap that makes a weighing useless.
+const CHANGE_BYTES_MAX: usize = 2 << 20;
 
 /// The overdraft of a small backlog.
 const OVERDRAFT_BYTES_MIN: usize = 1 << 20;
@@ -34,10 +34,10 @@ impl Weighed {
         Weighed { report, live_bytes }
     }
 
-    /// Weighs again if the heap has grown much since. The growth may be new files of the simulated disks,
-    /// which the end of the process does not free.
+    /// Weighs again if the heap has changed much since. The simulated disks may have got or lost files,
+    /// which are not memory of the engine.
     pub(in crate::rig) fn renew(&mut self, process: &mut Process<'_>) {
-        if PerThread::live_bytes() - self.live_bytes > GROWTH_BYTES_MAX {
+        if PerThread::live_bytes().abs_diff(self.live_bytes) > CHANGE_BYTES_MAX {
             *self = Weighed::new(process);
         }
     }

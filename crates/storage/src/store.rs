@@ -726,7 +726,8 @@ impl Store {
     pub(crate) fn flush(&mut self, now_ns: u64, topics: &mut Topics, events: &mut Events) {
         self.io.now_ns = now_ns;
         if !self.io.ops.is_poisoned() {
-            self.writer.free_consumed(&mut self.allocator, &mut self.io);
+            self.writer
+                .free_consumed(&mut self.allocator, topics, &mut self.io);
         }
         if !self.admission.line.is_empty() {
             self.admission.line.on_flush();

@@ -42,6 +42,10 @@ impl Readers for Needs<'_> {
         self.undisturbed(extent.slot)
             .is_some_and(|topic| topic.releases(extent, self.subs, self.now_ms))
     }
+
+    fn keeps_ledger_ends(&self, slot: TopicSlot) -> bool {
+        (self.topics.of_slot(slot)).is_some_and(|it| it.reports_gaps(self.subs))
+    }
 }
 
 impl Broker {

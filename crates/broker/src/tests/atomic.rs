@@ -190,7 +190,7 @@ fn the_collector_may_remove_packed_inputs_before_their_sync() {
     world.ack(consumer, world.got[4].1);
     world.run_until_idle();
     world.pass_ns(3_000_000_000);
-    assert_eq!(world.broker.log().live_from(TopicSlot(0), 2).start, 5);
+    assert_eq!(world.broker.log().live_from(TopicSlot(0), 2).start, 4);
     assert_eq!(world.stats().backlog_messages, 4);
     sync(&mut world, &write);
     let stats = world.stats();

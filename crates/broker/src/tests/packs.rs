@@ -371,8 +371,9 @@ fn mostly_acked(policy: Policy) -> World {
 #[test]
 fn acked_entries_behind_an_unacked_one_are_removed() {
     let mut world = mostly_acked(Policy::default());
-    assert_eq!(world.stored(), 3);
-    assert_eq!(world.drain("new"), [0, 1_000, 2_000]);
+    // The last entry of the ledger stays too.
+    assert_eq!(world.stored(), 4);
+    assert_eq!(world.drain("new"), [0, 1_000, 2_000, 2_999]);
     let mut world = world.restart(Options::default());
     assert_eq!(
         world.backlog(),
@@ -388,7 +389,7 @@ fn acked_entries_behind_an_unacked_one_are_removed() {
         .ask(ack_request(world.topic, acks))
         .expect("a repeated ack is no error");
     world.seek_to(InitialPosition::At(at(500))).unwrap();
-    assert_eq!(world.drain("s"), [1_000, 2_000]);
+    assert_eq!(world.drain("s"), [1_000, 2_000, 2_999]);
 }
 
 #[test]
@@ -420,7 +421,8 @@ fn one_read_spans_many_holes() {
     let mut world = world.pack().restart(Options::default());
     assert_eq!(world.drain("s"), Vec::from_iter((0..ENTRIES).step_by(2)));
     let stats = world.broker.log().stats();
-    assert_eq!(stats.entries_read, ENTRIES / 2);
+    // The last entry of the ledger is acked, but no hole.
+    assert_eq!(stats.entries_read, ENTRIES / 2 + 1);
     assert!(stats.reads < ENTRIES / 100, "{} reads", stats.reads);
 }
 

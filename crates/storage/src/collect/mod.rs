@@ -60,6 +60,12 @@ pub trait Readers {
 
     /// Returns whether entries of an extent may be removed if every cursor has acked them.
     fn release(&self, extent: &AckedExtent) -> bool;
+
+    /// Returns whether [`Log::last_removed`](crate::Log::last_removed) must be exact after a restart. The last entry
+    /// of each ledger then stays until it is trimmed, because nothing else shows how many the ledger had.
+    fn keeps_ledger_ends(&self, _slot: TopicSlot) -> bool {
+        false
+    }
 }
 
 /// The other parts of the log.

@@ -94,8 +94,11 @@ impl Sweep {
                 true => GAP_BYTES_MIN * extent.live().entries / extent.live().bytes,
                 false => 0,
             };
-            for run in extent.runs().filter(|_| readers.release(&acked)) {
+            let keeps_last = topic.ledgers().ends_ledger(end - 1, topic.end())
+                && readers.keeps_ledger_ends(slot);
+            for mut run in extent.runs().filter(|_| readers.release(&acked)) {
                 work += 16;
+                run.end = run.end.min(end - u64::from(keeps_last));
                 let mut next = run.start;
                 while let Some(acked) = topic.cursors().acked_by_all(next..run.end) {
                     (next, work) = (acked.end, work + 4);

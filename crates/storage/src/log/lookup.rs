@@ -92,11 +92,13 @@ impl Log {
         self.topics.get(slot)?.ledgers().before(ordinal)
     }
 
-    /// Returns the position of the last trimmed entry, also across restarts.
+    /// Returns the position of the last entry that was trimmed or has become a hole, also across restarts.
     #[must_use]
-    pub fn last_trimmed(&self, slot: TopicSlot) -> Option<Position> {
+    pub fn last_removed(&self, slot: TopicSlot) -> Option<Position> {
         let topic = self.topics.get(slot)?;
-        topic.ledgers().trimmed(topic.first())
+        let (ledgers, hole) = (topic.ledgers(), self.holes(slot, topic.first()).last());
+        let in_hole = hole.and_then(|it| ledgers.before(it.end));
+        (ledgers.trimmed(topic.first()).max(in_hole)).max(ledgers.last_skipped())
     }
 
     /// Returns the highest sequence among a producer's numbered entries, including trimmed ones.

@@ -419,7 +419,7 @@ impl TopicState {
     }
 
     /// Trims a durable topic as far as its entries are written, and defers the rest.
-    #[inline(never)]
+    #[inline]
     fn trim_stored(&mut self, before: u64, cache: &mut Cache, segments: &mut Segments) {
         // What a missing page holds back is not deferred: a seek may need it once the page is there.
         let before = self.index.releasable(before);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_ordered::OrderedMap;
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::cache::eviction::{BufKey, Need};
 use crate::cache::pool::{BufPool, Fit, LOOSE_FACTOR, class_charge, class_for};
@@ -87,6 +87,10 @@ pub(crate) struct Topics {
     spooled: OrderedMap<TopicKey, Option<Position>>,
     /// The topics whose watermarks have advanced, or whose tails have got a block, since their waiters were woken.
     advanced: Vec<TopicRef>,
+    /// The topics that have trimmed entries of sealed segments or packs since [`Topics::take_trims`].
+    ///
+    /// Trims of the active segment need no record, because a checkpoint has them before it is freed.
+    trims: OrderedSet<TopicSlot>,
 }
 
 impl Topics {
@@ -120,6 +124,7 @@ impl Topics {
             id_setup: IdSetup::new(options),
             spooled: OrderedMap::new(),
             advanced: Vec::new(),
+            trims: OrderedSet::new(),
         }
     }
 
@@ -223,6 +228,7 @@ impl Topics {
 
     fn vacate(&mut self, slot: TopicSlot) -> Option<Box<TopicState>> {
         self.vacant.push(slot);
+        self.trims.remove(&slot);
         let topic = &mut self.rows[slot.0 as usize];
         self.in_memory -= u32::from(!topic.durability.is_stored());
         topic.generation = topic.generation.wrapping_add(1);
@@ -732,8 +738,24 @@ impl Topics {
             }
             self.cache.refund_recycled(events);
         } else if let Some(segments) = segments {
-            state.trim_stored(before, &mut self.cache, segments);
+            self.trim_stored(slot, before, segments);
         }
+    }
+
+    #[inline(never)]
+    fn trim_stored(&mut self, slot: TopicSlot, before: u64, segments: &mut Segments) {
+        let (state, cache) = self.with_cache(slot);
+        let (first, is_sealed) = (state.first, state.index.starts_before(segments.active()));
+        state.trim_stored(before, cache, segments);
+        if is_sealed && state.first > first {
+            self.trims.insert(slot);
+        }
+    }
+
+    /// Returns the last trimmed position of each topic whose trim the log must record before it frees a file.
+    pub(crate) fn take_trims(&mut self) -> impl Iterator<Item = (TopicKey, Position)> {
+        let slots = std::mem::take(&mut self.trims).into_iter();
+        slots.filter_map(|slot| Some((self.key(slot), self.trimmed(slot)?)))
     }
 
     /// Releases the open buffer of the previous `emptied` topic, if that is still empty.
@@ -782,9 +804,10 @@ impl Topics {
             events.push_back(LogEvent::Written(topic.slot));
         }
         if state.trim_target > state.first {
-            state.trim_stored(state.trim_target, &mut self.cache, segments);
+            let before = state.trim_target;
+            self.trim_stored(topic.slot, before, segments);
         }
-        if let Some(tail) = &mut state.stored_tail {
+        if let Some(tail) = &mut self.get_or_default(topic.slot).stored_tail {
             tail.logged = end;
             self.unpin_blocks(topic.slot);
         }

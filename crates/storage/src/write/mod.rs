@@ -443,12 +443,21 @@ impl Writer {
     }
 
     /// Records consumed segments and packs as freed. The allocator reclaims them once the record is synced.
-    pub(crate) fn free_consumed(&mut self, allocator: &mut Allocator, io: &mut Io) {
+    pub(crate) fn free_consumed(
+        &mut self,
+        allocator: &mut Allocator,
+        topics: &mut Topics,
+        io: &mut Io,
+    ) {
         if !io.segments.needs_scan() || self.schedule.lifecycle == Lifecycle::Closed {
             return;
         }
         self.reclaim(allocator, io);
         while let Some(slot) = io.segments.free_next(self.checkpoint.floor_seq()) {
+            // The file may be the last trace of trimmed entries. After a restart, a start at one would succeed.
+            for (topic, last) in topics.take_trims() {
+                self.batches.push_trimmed(topic, last);
+            }
             self.batches
                 .reserve(SECTION_HEADER_BYTES + 8)
                 .push_freed(slot);

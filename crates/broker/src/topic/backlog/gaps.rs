@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use pelton_storage::{Durability, Log, Position};
+use pelton_storage::{Durability, Log};
 
 use crate::api::{InitialPosition, RequestError, SeekTo};
 use crate::context::Ctx;
@@ -23,27 +23,42 @@ impl Topic {
     ) -> Result<(), RequestError> {
         let slot = self.info.slot;
         let is_gone = match *to {
-            _ if self.info.durability == Durability::NonPersistent => return Ok(()),
-            SeekTo::Start(InitialPosition::Earliest | InitialPosition::Latest) => return Ok(()),
+            SeekTo::Start(InitialPosition::Earliest | InitialPosition::Latest) => false,
+            _ if !self.reports_gaps(subs) => false,
             SeekTo::Start(InitialPosition::Since(ms)) => {
-                // The times of trimmed entries are not kept, so these are upper bounds.
-                let first_ms = log.publish_ms(slot, log.first(slot));
-                let until_ms = first_ms.or(self.write_stats.written_ms());
-                let until_ms = until_ms.unwrap_or(u64::MAX);
-                log.last_trimmed(slot).is_some() && ms <= self.retained.released_ms().min(until_ms)
+                let Some(last) = log.last_removed(slot) else {
+                    return Ok(());
+                };
+                // The times of removed entries are not kept, so this is an upper bound.
+                let next = log.ordinal_after(slot, last);
+                let next_ms = log.publish_ms(slot, next).or(self.write_stats.written_ms());
+                let mut until_ms = next_ms.unwrap_or(u64::MAX);
+                if next == log.first(slot) {
+                    until_ms = until_ms.min(self.retained.released_ms());
+                }
+                ms <= until_ms || Start::resolve(log, slot, to).ordinal() < next
             }
             SeekTo::Start(InitialPosition::At(position))
             | SeekTo::Message { position, .. }
-            | SeekTo::Part { position, .. } => {
-                Some(position) <= log.last_trimmed(slot) || self.is_of_earlier_run(position, log)
-            }
+            | SeekTo::Part { position, .. } => match log.last_removed(slot) {
+                Some(last) => position <= last,
+                // A memory topic had the entries of earlier ledgers before a restart. Ledger 0 never has entries.
+                None => {
+                    let first_ledger = log.position(slot, 0).map(|it| it.ledger);
+                    let is_earlier = first_ledger.is_none_or(|it| position.ledger < it);
+                    !self.is_stored() && position.ledger != 0 && is_earlier
+                }
+            },
         };
-        // Collection also removes acked entries from between those that are still needed.
-        let start = Start::resolve(log, slot, to).ordinal();
-        match (is_gone || log.holes(slot, start).next().is_some()) && self.view(subs).is_none() {
+        match is_gone {
             true => Err(self.info.gap_error()),
             false => Ok(()),
         }
+    }
+
+    /// Returns whether a start before removed entries fails.
+    pub(crate) fn reports_gaps(&self, subs: &Subscriptions) -> bool {
+        self.info.durability != Durability::NonPersistent && self.view(subs).is_none()
     }
 
     /// Checks the start of a new subscription. One that `is_stored` keeps it until [`Topic::unpin`],
@@ -83,15 +98,5 @@ impl Topic {
             );
         }
         sub.jump(ordinals, cx);
-    }
-
-    /// Returns whether a position precedes all entries that a memory topic has had since it was
-    /// created. The topic then had that entry before a restart. Ledger 0 never has entries.
-    fn is_of_earlier_run(&self, position: Position, log: &Log) -> bool {
-        let first = log.position(self.info.slot, 0);
-        !self.is_stored()
-            && position.ledger != 0
-            && log.last_trimmed(self.info.slot).is_none()
-            && first.is_none_or(|first| position.ledger < first.ledger)
     }
 }

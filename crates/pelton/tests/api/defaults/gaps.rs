@@ -54,6 +54,31 @@ impl Fixture {
         (numbers, None)
     }
 
+    /// Stores entries of 1 MB in another topic, whose subscription acks them.
+    fn fill_log(&mut self, entries: usize) {
+        let (topic, sender) = self.destination("other", Durability::Synced);
+        let mut consumer = self.driver.run_until(topic.subscribe("s").begin()).unwrap();
+        for _ in 0..entries {
+            (self
+                .driver
+                .run_until(sender.store_async(vec![0; 1_000_000])))
+            .unwrap();
+            self.driver.run_until(consumer.recv_async()).unwrap().ack();
+        }
+        self.driver.run_for(Duration::from_secs(5));
+    }
+
+    /// Returns for each start whether it fails with a gap.
+    fn gaps_at(&mut self, starts: impl IntoIterator<Item = InitialPosition>) -> Vec<bool> {
+        let is_gap = |start| {
+            let error = self.open_reader(start).err();
+            error
+                .inspect(|it| assert_eq!(it.kind(), ErrorKind::Gap))
+                .is_some()
+        };
+        starts.into_iter().map(is_gap).collect()
+    }
+
     fn seek_reader(&mut self, reader: &Reader, to: InitialPosition) -> Result<(), pelton::Error> {
         let seek = self.topic.begin_seek(reader.subscription(), to);
         self.driver.run_until(seek)
@@ -261,5 +286,68 @@ fn a_removed_position_is_still_a_gap_after_a_move_and_a_crash() {
         let topic = driver.run_until(engine.topic("t").begin()).unwrap();
         let sought = driver.run_until(topic.begin_seek("s", At(removed)));
         assert_eq!(sought.unwrap_err().kind(), ErrorKind::Gap, "{left:?}");
+    }
+}
+
+#[test]
+fn a_removed_position_is_still_a_gap_after_its_segment_is_freed_and_a_crash() {
+    let mut it = Fixture::new(Durability::Synced);
+    drop(it.join(Exclusive, |it| it));
+    let mut positions = it.send("ab");
+    it.fill_log(4);
+    // The next entry is in a new ledger, so its position does not tell that any are missing.
+    it = it.after_shutdown();
+    positions.extend(it.send("c"));
+    let mut consumer = it.join(Exclusive, |it| it);
+    for _ in 0..2 {
+        it.next(&mut consumer).unwrap().ack();
+    }
+    it.driver.run_for(Duration::from_secs(5));
+    let starts = Vec::from_iter(positions.into_iter().map(At));
+    assert_eq!(it.gaps_at(starts.clone()), [true, true, false]);
+    assert_eq!(it.after_power_cut().gaps_at(starts), [true, true, false]);
+}
+
+#[test]
+fn entries_that_are_collected_behind_an_unacked_one_are_a_gap_also_after_a_restart() {
+    // The acked entries end one ledger, or are followed by an unacked one in it.
+    for (first_run, second_run) in [("abc", "de"), ("abcde", "")] {
+        let mut it = Fixture::new(Durability::Synced);
+        drop(it.join(Exclusive, |it| it));
+        for letters in [first_run, second_run] {
+            for letter in letters.matches(char::is_alphabetic) {
+                it.send(letter);
+                it.driver.run_for(Duration::from_secs(1));
+            }
+            it = it.after_shutdown();
+        }
+        let mut consumer = it.join(Exclusive, |it| it);
+        let mut starts = Vec::new();
+        while let Some(delivery) = it.next(&mut consumer) {
+            starts.push([
+                At(delivery.position()),
+                Since(delivery.publish_time_ms() - 100),
+            ]);
+            if matches!(delivery.payload(), b"b" | b"c") {
+                delivery.ack();
+            }
+        }
+        it.fill_log(150);
+        for _ in 0..2 {
+            assert_eq!(
+                it.gaps_at([0, 1].map(|it| starts[it][0])),
+                [true; 2],
+                "{first_run}"
+            );
+            assert_eq!(
+                it.gaps_at([0, 1].map(|it| starts[it][1])),
+                [true; 2],
+                "{first_run}"
+            );
+            assert_eq!(it.gaps_at(starts[4]), [false; 2], "{first_run}");
+            let mut reader = it.open_reader(starts[3][0]).unwrap();
+            assert_eq!(it.replay(&mut reader), (b"de".to_vec(), None));
+            it = it.after_power_cut();
+        }
     }
 }

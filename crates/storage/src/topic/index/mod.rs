@@ -242,6 +242,13 @@ impl Index {
         Some(last.end.min(ordinal) - 1)
     }
 
+    /// Returns whether the first entry is in an extent, or in another segment than `active`.
+    #[inline]
+    pub(crate) fn starts_before(&self, active: Option<SegmentSlot>) -> bool {
+        let first = || self.tail.get(self.tail.first());
+        self.has_extents() || first().is_some_and(|it| Some(it.segment) != active)
+    }
+
     /// Returns the holes from `from` on.
     pub(crate) fn holes(&self, mut from: u64) -> impl Iterator<Item = Range<u64>> {
         let runs = self.extents_from(from).flat_map(Extent::runs);

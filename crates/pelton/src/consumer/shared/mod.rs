@@ -34,7 +34,7 @@ use crate::wait::{WaitPolicy, Waiter};
 /// Limits apply when a message is received:
 ///
 /// - A receive does not get a message that has expired or was cancelled, or one from before a pause or a
-///   seek. A rate limit is exceeded by at most 20 ms of its rate and one entry, on each partition.
+///   seek. Each pool exceeds a rate limit by at most 20 ms of its rate and one entry, on each partition.
 /// - Only a message that was received has an attempt or an
 ///   [ack timeout](crate::SubscribeBuilder::ack_timeout). That is never early, and is late by at most an
 ///   eighth of its time, from 1 to 100 ms. The exception is the suspect of a crash: another crash counts

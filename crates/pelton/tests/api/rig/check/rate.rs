@@ -111,9 +111,12 @@ impl Checker for Rates {
                     at_most.max(now) + limit.time_of(entry.messages),
                 ];
                 limit.paid[entry.partition] = paid;
-                // A batch can overdraw the bucket, and also the offers of a pool.
+                // A batch can overdraw the bucket, and also the offers of each pool.
                 let (batches, offers) = if by.is_pool {
-                    (2 * BATCH_MAX, ms(20))
+                    let has_second =
+                        plan.is_keyed_pool() && history.plan.has(Step::ToggleNeighbour);
+                    let pools = 1 + u32::from(has_second);
+                    ((1 + pools) * BATCH_MAX, pools * ms(20))
                 } else if matches!(plan.style, Style::Handler | Style::ExactHandler) {
                     // Tokens are taken at the time of the turn's start, and a handler runs later.
                     (BATCH_MAX - 1, ms(1))

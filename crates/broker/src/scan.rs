@@ -257,8 +257,8 @@ impl Scan {
         let since = InitialPosition::Since(since_ms).into();
         let has_gap = || topic.check_start(&since, subs, log).is_err();
         if matches!(progress, Progress::Done)
-            && (sought_subscription(&self.request).is_some() || has_gap())
-            && self.next <= log.first(slot)
+            && (sought_subscription(&self.request).is_some() && self.next <= log.first(slot)
+                || has_gap())
             && self.next == log.first_published_since(slot, since_ms)
         {
             // The time leads to the same entry, and tells the request whether there is a gap.

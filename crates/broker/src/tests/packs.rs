@@ -393,6 +393,45 @@ fn acked_entries_behind_an_unacked_one_are_removed() {
 }
 
 #[test]
+fn a_start_by_time_within_a_hole_is_a_gap_before_and_after_its_trim() {
+    let by_producer = EntryFormat {
+        publish_time: Some(|body| Some(START_MS + u64::from_le_bytes(body.try_into().ok()?))),
+        ..EntryFormat::default()
+    };
+    for format in [None, Some(EntryFormat::default()), Some(by_producer)] {
+        // Three full extents are too old for the retention, and one later entry is not.
+        let (mut world, consumer) = published(|_, _| {});
+        world.policy(keeps(1, -1));
+        (ENTRIES..3 * 1_024).for_each(|_| world.publish_with(|_| {}));
+        world.at_ms(600_000);
+        world.publish_with(|_| {});
+        world.run_until_idle();
+        world.flow(consumer, 1 << 20);
+        world.got.retain(|got| got.1.entry != 0);
+        world.ack_all();
+        world = world.pack();
+        if let Some(format) = format {
+            world = world.restart(Options {
+                format,
+                ..Options::default()
+            });
+        }
+        for stored in [2, 1] {
+            assert_eq!(world.stored(), stored);
+            let to = InitialPosition::Since(START_MS + 5).into();
+            let rewind = SubscriptionOp::Seek(to, SeekKind::Rewind);
+            let result = world.ask(Request::Subscription(world.topic, "s".to_owned(), rewind));
+            assert!(
+                matches!(result, Err(RequestError::Gap { .. })),
+                "{result:?}"
+            );
+            world.skip(SkipTo::End);
+            world.pass_ns(SECOND_NS);
+        }
+    }
+}
+
+#[test]
 fn a_cumulative_ack_removes_packed_entries_only_if_its_ledger_is_known() {
     let mut world = mostly_acked(Policy::default()).restart(Options::default());
     let consumer = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();

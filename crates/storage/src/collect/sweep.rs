@@ -94,7 +94,7 @@ impl Sweep {
                 true => GAP_BYTES_MIN * extent.live().entries / extent.live().bytes,
                 false => 0,
             };
-            let keeps_last = topic.ledgers().ends_ledger(end - 1, topic.end())
+            let keeps_last = topic.ledgers().ends_ledger(end - 1, topic.written())
                 && readers.keeps_ledger_ends(slot);
             for mut run in extent.runs().filter(|_| readers.release(&acked)) {
                 work += 16;

@@ -93,12 +93,13 @@ impl Log {
     }
 
     /// Returns the position of the last entry that was trimmed or has become a hole, also across restarts.
+    /// It takes time for each hole.
     #[must_use]
     pub fn last_removed(&self, slot: TopicSlot) -> Option<Position> {
         let topic = self.topics.get(slot)?;
         let (ledgers, hole) = (topic.ledgers(), self.holes(slot, topic.first()).last());
         let in_hole = hole.and_then(|it| ledgers.before(it.end));
-        (ledgers.trimmed(topic.first()).max(in_hole)).max(ledgers.last_skipped())
+        (ledgers.trimmed(topic.first()).max(in_hole)).max(ledgers.last_missing())
     }
 
     /// Returns the highest sequence among a producer's numbered entries, including trimmed ones.

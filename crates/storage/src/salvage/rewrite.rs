@@ -142,7 +142,7 @@ impl<'a, 'b> Rewriter<'a, 'b> {
     pub(super) fn close(mut self) -> Result<u64, DiskError> {
         self.log.commit_soon();
         self.run_until_idle()?;
-        // Only a checkpoint records the trimmed positions and producer sequences.
+        // The checkpoint records the trimmed positions and producer sequences.
         self.log.checkpoint();
         self.run_until_idle()?;
         self.log.begin_close();

@@ -180,6 +180,45 @@ fn a_full_disk_stops_publishing_until_acks_free_space() {
     assert_eq!(bodies.iter().filter(|body| *body == b"again").count(), 5);
 }
 
+#[test]
+fn the_trims_of_many_topics_do_not_keep_a_full_disk_from_being_freed() {
+    let mut world = World::new(small());
+    world.disk.files_max = Some(8);
+    let slots = Vec::from_iter((1..=400).map(|key| world.topic(key)));
+    let positions = Vec::from_iter(
+        slots
+            .iter()
+            .map(|&it| world.append(it, b"").unwrap().position),
+    );
+    let filler = world.topic(1_000);
+    world.log.open_sub(filler, SUB, None);
+    world.run_until_idle();
+    while world.append(filler, &[3; 400]).is_ok() {
+        world.run_until_idle();
+    }
+    // Single acks use up the spares, and their share of the reserve.
+    for ordinal in 0..world.log.ready_end(filler) {
+        let at = world.log.position(filler, ordinal).unwrap();
+        world.log.ack_record(filler, SUB, AckDelta::MarkDelete(at));
+        world.log.commit_soon();
+        world.run_until_idle();
+    }
+    assert_eq!(world.log.stats().spares_ready, 0);
+    for &slot in slots.iter().chain([&filler]) {
+        world.log.trim(slot, u64::MAX);
+    }
+    for _ in 0..10 {
+        world.now_ns += 1_000_000_000;
+        world.run_until_idle();
+    }
+    assert_eq!(world.log.stats().disk_full, 0);
+    let (mut world, _) = World::open(world.kill(), small()).unwrap();
+    for (key, position) in (1..).zip(positions) {
+        let slot = world.topic(key);
+        assert_eq!(world.log.last_removed(slot), Some(position));
+    }
+}
+
 /// Fills a disk of `files` segments with entries that are much larger than a batch.
 fn filled_with_large_entries(files: usize) -> (World, TopicSlot) {
     let mut world = World::new(Options {

@@ -61,7 +61,7 @@ impl LedgerList {
     /// Returns the last position that no span has, although a later entry of its ledger shows that it existed.
     ///
     /// Recovery gives no ordinals to most entries that were removed, so this is all that is left of their holes.
-    pub(crate) fn last_skipped(&self) -> Option<Position> {
+    pub(crate) fn last_missing(&self) -> Option<Position> {
         self.spans.iter().rev().find_map(|span| {
             let (ledger, entry) = (span.ledger, span.first_entry.checked_sub(1)?);
             Some(Position { ledger, entry })
@@ -69,10 +69,10 @@ impl LedgerList {
         })
     }
 
-    /// Returns whether no entry of the same ledger follows the one at `ordinal`.
+    /// Returns whether no entry of the same ledger follows the one at `ordinal`, among those before `end`.
     pub(crate) fn ends_ledger(&self, ordinal: u64, end: u64) -> bool {
         let ledger_of = |ordinal| self.span_of(ordinal).map(|it| it.ledger);
-        ordinal + 1 == end || ledger_of(ordinal) != ledger_of(ordinal + 1)
+        ordinal + 1 >= end || ledger_of(ordinal) != ledger_of(ordinal + 1)
     }
 
     pub(crate) fn push(&mut self, span: LedgerSpan) {
@@ -259,7 +259,7 @@ mod tests {
     fn a_span_that_does_not_continue_its_ledger_shows_what_was_removed() {
         let at = |ledger, entry| Some(Position { ledger, entry });
         let mut list = list();
-        assert_eq!(list.last_skipped(), at(3, 9));
+        assert_eq!(list.last_missing(), at(3, 9));
         let ends = [3, 5, 6, 7].map(|it| list.ends_ledger(it, 8));
         assert_eq!(ends, [false, true, false, true]);
         list.trim(6);
@@ -270,7 +270,7 @@ mod tests {
             first_entry: 2,
             first_ordinal: 8,
         });
-        assert_eq!(list.last_skipped(), None);
+        assert_eq!(list.last_missing(), None);
     }
 
     #[test]

@@ -39,7 +39,7 @@ use crate::segment::Io;
 use crate::segment::allocator::Allocator;
 use crate::segment::prezero::WritePosition;
 use crate::segment::size::block_bytes_max;
-use crate::segment::table::Segments;
+use crate::segment::table::{SegmentState, Segments};
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
 use crate::topic::ids::list::IdList;
@@ -132,6 +132,8 @@ pub(crate) struct Writer {
     index_budget: (u64, u64),
     /// The least length of a piece of a footer.
     piece_pages: usize,
+    /// Whether a file was freed while there was no room to [record the trims](Writer::record_trims).
+    owes_trims: bool,
 }
 
 impl Writer {
@@ -151,6 +153,7 @@ impl Writer {
             syncs: SyncTracker::new(options),
             linger: Linger::default(),
             may_linger: false,
+            owes_trims: false,
             schedule: Schedule {
                 lifecycle: Lifecycle::Open,
                 barrier: false,
@@ -449,15 +452,16 @@ impl Writer {
         topics: &mut Topics,
         io: &mut Io,
     ) {
-        if !io.segments.needs_scan() || self.schedule.lifecycle == Lifecycle::Closed {
+        let is_closed = self.schedule.lifecycle == Lifecycle::Closed;
+        if self.owes_trims && !is_closed {
+            self.record_trims(topics, &io.segments);
+        }
+        if !io.segments.needs_scan() || is_closed {
             return;
         }
         self.reclaim(allocator, io);
         while let Some(slot) = io.segments.free_next(self.checkpoint.floor_seq()) {
-            // The file may be the last trace of trimmed entries. After a restart, a start at one would succeed.
-            for (topic, last) in topics.take_trims() {
-                self.batches.push_trimmed(topic, last);
-            }
+            self.record_trims(topics, &io.segments);
             self.batches
                 .reserve(SECTION_HEADER_BYTES + 8)
                 .push_freed(slot);
@@ -471,6 +475,19 @@ impl Writer {
                 && (allocator.lacks_space() || self.checkpoint.are_ids_due())
             {
                 self.checkpoint.start_after(seq);
+            }
+        }
+    }
+
+    /// Records the trims of which a file that is being freed may be the last trace. After a restart, a start at one of
+    /// its entries would otherwise succeed.
+    ///
+    /// Without a spare, they could take the room of the `freed` record, so they wait until that has made one.
+    fn record_trims(&mut self, topics: &mut Topics, segments: &Segments) {
+        self.owes_trims = segments.count(SegmentState::Ready) == 0;
+        if !self.owes_trims {
+            for (topic, last) in topics.take_trims() {
+                self.batches.push_trimmed(topic, last);
             }
         }
     }

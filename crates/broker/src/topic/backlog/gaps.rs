@@ -33,9 +33,10 @@ impl Topic {
                 let next = log.ordinal_after(slot, last);
                 let next_ms = log.publish_ms(slot, next).or(self.write_stats.written_ms());
                 let mut until_ms = next_ms.unwrap_or(u64::MAX);
-                if next == log.first(slot) {
+                if log.position_before(slot, log.first(slot)) == Some(last) {
                     until_ms = until_ms.min(self.retained.released_ms());
                 }
+                // After a step of the clock, an entry before `last` can have a later time than that bound.
                 ms <= until_ms || Start::resolve(log, slot, to).ordinal() < next
             }
             SeekTo::Start(InitialPosition::At(position))

@@ -95,7 +95,7 @@ struct Within {
     first: u64,
     /// When to look again, in Unix milliseconds.
     due_ms: u64,
-    /// The publish time of the last entry before `first`, if it was in the range.
+    /// The publish time of the last entry before `first`, if it was in the range and is no hole.
     last_ms: Option<u64>,
 }
 
@@ -108,7 +108,8 @@ impl Within {
         cx: &mut Ctx,
     ) -> Within {
         let (now_ms, mut first, mut due_ms) = (cx.now.wall_ms, start, u64::MAX);
-        let mut last_ms = None;
+        // The ordinal after the last entry that is beyond the limits, and the publish time of that entry.
+        let mut passed = None;
         let mut bytes = match bytes_max {
             u64::MAX => 0,
             _ => cx.log.bytes_from(slot, first),
@@ -128,13 +129,14 @@ impl Within {
                 break;
             }
             bytes = bytes.saturating_sub(cx.log.bytes(slot, first).unwrap_or(0).into());
-            (first, last_ms) = (first + 1, Some(publish_ms));
+            first += 1;
+            passed = Some((first, publish_ms));
         }
         first = first.max(cx.log.live_from(slot, first).start.min(end));
         Within {
             first,
             due_ms,
-            last_ms,
+            last_ms: passed.filter(|it| it.0 == first).map(|it| it.1),
         }
     }
 }

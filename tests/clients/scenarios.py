@@ -2,12 +2,17 @@
 
 The client's own wheel may abort at the end of the interpreter, so the process leaves by os._exit.
 """
+import faulthandler
 import os
+import signal
 import sys
 import time
 import uuid
 
 import pulsar
+
+# A script that hangs is ended with this signal, and then prints where each of its threads is.
+faulthandler.register(signal.SIGTERM, chain=True)
 
 
 class Client(pulsar.Client):

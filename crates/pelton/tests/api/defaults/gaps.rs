@@ -310,8 +310,8 @@ fn a_removed_position_is_still_a_gap_after_its_segment_is_freed_and_a_crash() {
 
 #[test]
 fn entries_that_are_collected_behind_an_unacked_one_are_a_gap_also_after_a_restart() {
-    // The acked entries end one ledger, or are followed by an unacked one in it.
-    for (first_run, second_run) in [("abc", "de"), ("abcde", "")] {
+    // The acked entries are at the end of a ledger, in its middle, or at its start.
+    for (first_run, second_run) in [("abc", "de"), ("abcde", ""), ("a", "bcde")] {
         let mut it = Fixture::new(Durability::Synced);
         drop(it.join(Exclusive, |it| it));
         for letters in [first_run, second_run] {

@@ -487,7 +487,7 @@ impl Writer {
         self.owes_trims = segments.count(SegmentState::Ready) == 0;
         if !self.owes_trims {
             for (topic, last) in topics.take_trims() {
-                self.batches.push_trimmed(topic, last);
+                self.record_trimmed(topic, last);
             }
         }
     }

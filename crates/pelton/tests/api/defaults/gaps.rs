@@ -59,10 +59,8 @@ impl Fixture {
         let (topic, sender) = self.destination("other", Durability::Synced);
         let mut consumer = self.driver.run_until(topic.subscribe("s").begin()).unwrap();
         for _ in 0..entries {
-            (self
-                .driver
-                .run_until(sender.store_async(vec![0; 1_000_000])))
-            .unwrap();
+            let stored = sender.store_async(vec![0; 1_000_000]);
+            self.driver.run_until(stored).unwrap();
             self.driver.run_until(consumer.recv_async()).unwrap().ack();
         }
         self.driver.run_for(Duration::from_secs(5));
@@ -71,10 +69,10 @@ impl Fixture {
     /// Returns for each start whether it fails with a gap.
     fn gaps_at(&mut self, starts: impl IntoIterator<Item = InitialPosition>) -> Vec<bool> {
         let is_gap = |start| {
-            let error = self.open_reader(start).err();
-            error
-                .inspect(|it| assert_eq!(it.kind(), ErrorKind::Gap))
-                .is_some()
+            let opened = self.open_reader(start);
+            let is_gap = opened.failed_with(ErrorKind::Gap, "were removed");
+            assert_eq!(is_gap, opened.is_err(), "{start:?}");
+            is_gap
         };
         starts.into_iter().map(is_gap).collect()
     }

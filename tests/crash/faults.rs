@@ -268,18 +268,32 @@ fn a_read_only_disk_is_refused_and_unchanged() {
     drop(sent.check(&dir));
 }
 
-/// Checks the behavior of an engine whose log is poisoned. `is_awaited` says that receipts wait for what has failed.
-fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent, is_awaited: bool) {
+/// Repeats `attempt` until the write that fails has an entry whose receipt is outstanding.
+///
+/// The shard also writes records for which no receipt waits, such as checkpoints, and one of those can fail first.
+fn until_an_entry_is_in_flight(mut attempt: impl FnMut(u32) -> Sent) {
+    let is_unknown = |it| {
+        matches!(
+            attempt(it).receipt_error,
+            Some(ReceiptError::Unknown { .. })
+        )
+    };
+    assert!((0..5).any(is_unknown), "no receipt was `Unknown`");
+}
+
+/// Checks the behavior of an engine whose log is poisoned.
+fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent) {
     let error = sent.send_error.clone().expect("the log rejects writes");
     assert!(matches!(error, SendError::Poisoned { .. }), "{error}");
     check_text(&error, &["/shard-0/seg-", "open the engine again"]);
-    match &sent.receipt_error {
-        Some(ReceiptError::Unknown { .. }) => {}
-        // The sync of `Written` entries can fail at a moment when all that the shard has taken are written.
-        None | Some(ReceiptError::Poisoned { .. }) if !is_awaited => {}
-        other => panic!("an entry was in flight, but its receipt has {other:?}"),
-    }
     if let Some(error) = &sent.receipt_error {
+        assert!(
+            matches!(
+                error,
+                ReceiptError::Unknown { .. } | ReceiptError::Poisoned { .. }
+            ),
+            "{error}"
+        );
         check_text(error, &["/shard-0/seg-", "open the engine again"]);
     }
     engine.stats().expect("statistics need no disk");
@@ -330,8 +344,10 @@ fn a_write_that_fails_poisons_the_log() {
         return;
     };
     for durability in [Durability::Synced, Durability::Written] {
-        let dir = dir.join(format!("{durability:?}"));
-        with_deadline("a failing write", move || write_fails(&dir, durability));
+        until_an_entry_is_in_flight(|attempt| {
+            let dir = dir.join(format!("{durability:?}-{attempt}"));
+            with_deadline("a failing write", move || write_fails(&dir, durability))
+        });
     }
     if let Some(root) = crate::mappable::mappable_dir() {
         with_deadline("a failing write", move || mapped_write_fails(root.path()));
@@ -360,7 +376,7 @@ pub(crate) fn limited_dir(test: &str) -> Option<PathBuf> {
 }
 
 /// Lowers the file size limit so that writes past the first pages fail with EFBIG.
-fn write_fails(dir: &Path, durability: Durability) {
+fn write_fails(dir: &Path, durability: Durability) -> Sent {
     let engine = open(dir);
     let other = engine.topic("other").durability(durability);
     let _other = other.open().expect("the topic opens");
@@ -371,11 +387,12 @@ fn write_fails(dir: &Path, durability: Durability) {
     setrlimit(Resource::RLIMIT_FSIZE, 4_096, hard).expect("the limit can be lowered");
     let rest = send(&mut producer, 10_000, MESSAGES_MAX);
     drop(producer);
-    check_poisoned(engine, consumer, &rest, true);
+    check_poisoned(engine, consumer, &rest);
     assert!(rest.receipted.is_empty(), "nothing can have been written");
     setrlimit(Resource::RLIMIT_FSIZE, soft, hard).expect("the limit can be restored");
-    sent.refused.extend(rest.refused);
+    sent.refused.extend(&rest.refused);
     drop(sent.check(dir));
+    rest
 }
 
 /// The limit does not apply to a mapping, so entries get receipts although the log cannot store them.
@@ -419,17 +436,23 @@ fn mapped_write_fails(root: &Path) {
 
 #[test]
 fn a_sync_that_fails_poisons_the_log() {
-    for durability in [Durability::Synced, Durability::Written] {
-        let disk = match LoopDisk::thin(40 << 20) {
-            Ok(disk) => disk,
-            Err(why) => return crate::skip::skip("mount", why),
-        };
+    let new_disk = || LoopDisk::thin(40 << 20);
+    let fail = |disk: LoopDisk, durability| {
         let dir = disk.path().join("data");
         let sent = with_deadline("a failing sync", move || sync_fails(&dir, durability));
         disk.heal();
         let dir = disk.path().join("data");
-        with_deadline("the reopen", move || drop(sent.check(&dir)));
+        with_deadline("the reopen", move || {
+            drop(sent.check(&dir));
+            sent
+        })
+    };
+    // No receipt waits for the sync of `Written` entries.
+    match new_disk() {
+        Ok(disk) => drop(fail(disk, Durability::Written)),
+        Err(why) => return crate::skip::skip("mount", why),
     }
+    until_an_entry_is_in_flight(|_| fail(new_disk().expect("a disk"), Durability::Synced));
 }
 
 /// Fills a thin-provisioned disk. With a `Written` topic, writes reach the page cache and only the
@@ -443,7 +466,7 @@ fn sync_fails(dir: &Path, durability: Durability) -> Sent {
     let sent = send(&mut producer, 0, MESSAGES_MAX);
     println!("{} receipts before it fails", sent.receipted.len());
     drop(producer);
-    check_poisoned(engine, consumer, &sent, durability == Durability::Synced);
+    check_poisoned(engine, consumer, &sent);
     sent
 }
 

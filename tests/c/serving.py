@@ -61,7 +61,7 @@ client = pulsar.Client(address(b"pulsar"), logger=pulsar.ConsoleLogger(pulsar.Lo
 remote = client.subscribe("jobs", "workers")
 seen = Path("done").read_text().split()
 while jobs[-1] not in seen[-1:]:
-    seen.append(remote.receive().data().decode())
+    seen.append(remote.receive(60_000).data().decode())
 assert [job for job in seen if job != "unread"] == jobs
 remote.close()
 

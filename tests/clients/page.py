@@ -13,7 +13,7 @@ import urllib.request
 
 import pulsar
 from playwright.sync_api import expect, sync_playwright
-from scenarios import Client, until
+from scenarios import Client, receive, until
 
 URL, ADMIN, CHROMIUM = sys.argv[1:4]
 TOPICS = f"{ADMIN}/admin/v2/persistent/public/default"
@@ -71,7 +71,7 @@ def keep_busy(producer, consumers, stop):
     while not stop.wait(0.002):
         producer.send(b"m")
         for consumer in consumers:
-            consumer.acknowledge(consumer.receive())
+            receive(consumer, 1)
         ROUNDS.append(time.monotonic())
 
 
@@ -209,13 +209,14 @@ def main():
     producer, behind = fill(client, "busy", "s", 2000)
     # A subscription keeps only a few latency samples. Behind a backlog, the next one can take minutes to be acked.
     consumers = [behind, client.subscribe("busy", "without-backlog")]
+    faults = []
+    threading.excepthook = faults.append
     load = threading.Thread(target=keep_busy, args=(producer, consumers, stop), daemon=True)
     load.start()
     expect.set_options(timeout=60_000)
     with sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path=CHROMIUM).new_page()
         page.set_default_timeout(60_000)
-        faults = []
         page.on("pageerror", faults.append)
         page.on("dialog", lambda dialog: (faults.append(dialog), dialog.dismiss()))
         page.on("request", lambda request: request.url.startswith(ADMIN) or faults.append(request))
@@ -235,6 +236,7 @@ def main():
             print(check.__name__.replace("_", " "), flush=True)
     stop.set()
     load.join()
+    assert not faults, faults
     for producer, consumer in held:
         producer.close()
         consumer.close()

@@ -43,6 +43,7 @@ def name(kind):
 def receive(consumer, count, ack=True):
     got = []
     for _ in range(count):
+        # Without a timeout, the client overlooks a message that arrives just as the call begins, and waits for the next.
         message = consumer.receive(60_000)
         got.append(message)
         if ack:

@@ -5,7 +5,6 @@
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/..")
 cd "$root"
-source tests/cache.sh
 triple=aarch64-unknown-linux-gnu
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")/platforms
 # The programs do little work, so optimizing any crate would take longer than it saves.
@@ -24,12 +23,12 @@ other_system() {
 }
 
 tests_compile() (
-  use_standard_library
+  need_standard_library
   CFLAGS=-O0 CXXFLAGS=-O0 cargo check --locked --workspace --tests --keep-going --target $triple
 )
 
 examples() (
-  use_standard_library
+  need_standard_library
   cargo build --locked -p pelton --examples --target $triple
   for source in crates/pelton/examples/*.rs; do
     name=$(basename "$source" .rs)
@@ -46,24 +45,12 @@ examples() (
 )
 
 c_library() (
-  use_standard_library
+  need_standard_library
   unset CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER
   bash tests/c/run.sh aarch64
 )
 
-# conda-forge lacks the compiled library for some versions, so Cargo builds it from the source.
-use_standard_library() {
-  local rust
-  if [[ -d $(rustc --print target-libdir --target $triple) ]]; then return; fi
-  if command -v micromamba >/dev/null; then
-    rust=$(install_once install_rust_with_source "$(rustc --version | cut -d' ' -f2)")
-    export PATH=$rust/bin:$PATH CMAKE_PROGRAM_PATH=$rust/bin RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_BUILD_STD=std,panic_unwind
-  else
-    rustup target add $triple
-  fi
-}
-
-install_rust_with_source() { micromamba create -qy -p "$1" -c conda-forge "rust=$2" "rust-src=$2"; } # DIRECTORY VERSION
+need_standard_library() { [[ -d $(rustc --print target-libdir --target $triple) ]] || rustup target add $triple; }
 
 (($#)) || set -- other_system examples c_library tests_compile
 for part; do

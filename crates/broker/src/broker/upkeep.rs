@@ -68,7 +68,7 @@ impl Broker {
         if let Some(removal) = self.cx.log.maintain(self.cx.now.mono_ns, &needs) {
             let topic = self
                 .topics
-                .of_slot(removal.slot)
+                .at_slot(removal.slot)
                 .expect("the topic released them");
             topic.remove(&removal, &mut self.subs, &mut self.cx);
         }

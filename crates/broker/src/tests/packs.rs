@@ -94,6 +94,16 @@ impl World {
         ))
     }
 
+    /// Rewinds subscription "s" to a time, and returns whether that has failed with a gap.
+    fn has_gap_since(&mut self, ms: u64) -> bool {
+        let rewind = SubscriptionOp::Seek(InitialPosition::Since(ms).into(), SeekKind::Rewind);
+        match self.ask(Request::Subscription(self.topic, "s".to_owned(), rewind)) {
+            Ok(_) => false,
+            Err(RequestError::Gap { .. }) => true,
+            Err(error) => panic!("{error}"),
+        }
+    }
+
     /// Returns the numbers of all entries that a new consumer of a subscription receives.
     fn drain(&mut self, subscription: &str) -> Vec<u64> {
         let consumer = self.subscribe(subscription, 5, |_| {}).unwrap();
@@ -418,13 +428,12 @@ fn a_start_by_time_within_a_hole_is_a_gap_before_and_after_its_trim() {
         }
         for stored in [2, 1] {
             assert_eq!(world.stored(), stored);
-            let to = InitialPosition::Since(START_MS + 5).into();
-            let rewind = SubscriptionOp::Seek(to, SeekKind::Rewind);
-            let result = world.ask(Request::Subscription(world.topic, "s".to_owned(), rewind));
-            assert!(
-                matches!(result, Err(RequestError::Gap { .. })),
-                "{result:?}"
-            );
+            assert!(world.has_gap_since(START_MS + 5));
+            // A restart forgets the time of the last removed entry.
+            if format.is_none() {
+                assert!(world.has_gap_since(START_MS + ENTRIES - 1));
+                assert!(!world.has_gap_since(START_MS + ENTRIES));
+            }
             world.skip(SkipTo::End);
             world.pass_ns(SECOND_NS);
         }

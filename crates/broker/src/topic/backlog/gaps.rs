@@ -32,10 +32,12 @@ impl Topic {
                 // The times of removed entries are not kept, so this is an upper bound.
                 let next = log.ordinal_after(slot, last);
                 let next_ms = log.publish_ms(slot, next).or(self.write_stats.written_ms());
-                let mut until_ms = next_ms.unwrap_or(u64::MAX);
-                if log.position_before(slot, log.first(slot)) == Some(last) {
-                    until_ms = until_ms.min(self.retained.released_ms());
-                }
+                // There is a closer one if this run has removed `last`.
+                let trimmed = (log.first(slot), self.retained.released_ms());
+                let until_ms = [trimmed, self.retained.collected]
+                    .into_iter()
+                    .filter(|&(end, _)| log.position_before(slot, end) == Some(last))
+                    .fold(next_ms.unwrap_or(u64::MAX), |min, (_, ms)| min.min(ms));
                 // After a step of the clock, an entry before `last` can have a later time than that bound.
                 ms <= until_ms || Start::resolve(log, slot, to).ordinal() < next
             }

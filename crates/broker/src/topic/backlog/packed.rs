@@ -67,10 +67,15 @@ impl Topic {
     }
 
     /// Removes entries that every durable subscription has acked.
-    pub(crate) fn remove(&self, removal: &Removal, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn remove(&mut self, removal: &Removal, subs: &mut Subscriptions, cx: &mut Ctx) {
         // A merge can load a page without a read.
         self.correct_estimates(subs, &cx.log);
         self.skip_holes(&removal.ordinals, subs, cx);
+        if let Some(last) = removal.ordinals.last() {
+            let last_ms = cx.log.publish_ms(removal.slot, last.end - 1);
+            let collected = (last.end, last_ms.unwrap_or(u64::MAX));
+            self.retained.collected = self.retained.collected.max(collected);
+        }
         cx.log.remove(removal);
     }
 

@@ -36,6 +36,8 @@ pub(in crate::topic) struct Retained {
     /// The end of the entries that this run has released, and a Unix millisecond after which none of them
     /// was published.
     released: (u64, u64),
+    /// The same for the entries that the collector has removed in this run.
+    pub(super) collected: (u64, u64),
 }
 
 impl Retained {

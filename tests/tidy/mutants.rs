@@ -1,5 +1,7 @@
 //! Keeps the mutant list in step with the source between runs of `tests/mutants.sh`.
 
+use std::collections::BTreeSet;
+
 use crate::{expect_none, read, root};
 
 #[test]
@@ -9,7 +11,7 @@ fn every_mutant_matches_its_source_exactly_once() {
         .map(|file| read(file.unwrap().path()).text)
         .collect::<String>();
     let mut lines = list.lines();
-    let (mut count, mut findings) = (0, Vec::new());
+    let (mut names, mut findings) = (BTreeSet::new(), Vec::new());
     while let Some(name) = lines.find(|line| !line.is_empty() && !line.starts_with('#')) {
         let [file, old, new] = [(); 3].map(|()| lines.next().expect("four lines per mutant"));
         assert_ne!(old, new, "{name} changes nothing");
@@ -17,8 +19,8 @@ fn every_mutant_matches_its_source_exactly_once() {
         if matches != 1 {
             findings.push(format!("{name}: {matches} matches in {file}"));
         }
-        count += 1;
+        assert!(names.insert(name), "two mutants are named {name}");
     }
-    assert!(count > 50, "only {count} mutants found");
+    assert!(names.len() > 50, "only {} mutants found", names.len());
     expect_none(&findings, "update tests/mutants:");
 }

@@ -73,8 +73,12 @@ impl Stream {
     }
 
     fn pass_burst(&mut self) {
+        self.pass_burst_of(b"warm");
+    }
+
+    fn pass_burst_of(&mut self, payload: &[u8]) {
         for _ in 0..40 {
-            self.producer.send("warm").unwrap();
+            self.producer.send(payload).unwrap();
         }
         self.driver.run_until(self.producer.flush_async()).unwrap();
         for _ in 0..40 {
@@ -223,17 +227,26 @@ fn an_ack_under_a_lease_is_stored_within_the_delay() {
 
 /// The delay after which the log stores acks counts from its last commit. An ack that has missed a
 /// commit must not be stored later for that.
+///
+/// For 100 ms after a stream, a fold finds the ack. A tail that has grown still has sweeps then, but they come too late.
 #[test]
 fn an_ack_under_a_lease_is_stored_within_the_delay_beside_a_commit_of_another_topic() {
-    for durability in [Synced, Written] {
+    let cases = [(0, 0), (100, 105), (100, 125), (200, 105)];
+    let cases = cases
+        .into_iter()
+        .flat_map(|it| [(Synced, it), (Written, it)]);
+    for (durability, (bursts, held_ms)) in cases {
         let mut it = Stream::new(durability);
         let other = it.driver.run_until(it.engine.topic("u").begin()).unwrap();
         let moved = (it.engine).begin_move_topic("u", it.topic.shard() as u32, "test");
         it.driver.run_until(moved).unwrap();
         let mut other = it.driver.run_until(other.producer().begin()).unwrap();
         it.warm_up();
+        (0..bursts).for_each(|_| it.pass_burst_of(&[0; 200]));
         it.producer.send("a").unwrap();
-        it.driver.run_until(it.consumer.recv_async()).unwrap().ack();
+        let delivery = it.driver.run_until(it.consumer.recv_async()).unwrap();
+        it.driver.run_for(held_ms * MS);
+        delivery.ack();
         it.driver.run_for(30 * MS);
         it.driver.run_until(other.send("b").unwrap()).unwrap();
         it.driver.run_for(74 * MS);

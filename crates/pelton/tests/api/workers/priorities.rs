@@ -426,3 +426,15 @@ fn the_unacked_limit_of_the_engine_lets_no_later_job_start_between_urgent_ones()
         assert_eq!((first_bulk, started.len()), (Some(3_000), 4_000));
     }
 }
+
+#[test]
+fn offers_do_not_count_towards_the_unacked_limit_of_the_engine() {
+    let mut f = Fixture::open(Engine::simulated(1).max_unacked_messages(10), Memory);
+    let pool = f.topic.subscribe("s").begin_shared();
+    let _pool = f.driver.run_until(pool).unwrap();
+    f.flood(100, b'U', None);
+    f.driver.run_for(3 * SECOND);
+    let metrics = f.driver.run_until(f.engine.begin_metrics()).unwrap();
+    let stats = metrics.subscription("t", "s").unwrap();
+    assert_eq!((stats.unacked_messages, stats.blocked), (100, false));
+}

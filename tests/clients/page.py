@@ -210,7 +210,7 @@ def main():
     # A subscription keeps only a few latency samples. Behind a backlog, the next one can take minutes to be acked.
     consumers = [behind, client.subscribe("busy", "without-backlog")]
     faults = []
-    threading.excepthook = faults.append
+    threading.excepthook = lambda fault: (faults.append(fault), threading.__excepthook__(fault))
     load = threading.Thread(target=keep_busy, args=(producer, consumers, stop), daemon=True)
     load.start()
     expect.set_options(timeout=60_000)

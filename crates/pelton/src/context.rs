@@ -8,7 +8,7 @@ use pelton_shard::Router;
 use crate::error::Failure;
 use crate::link::Link;
 use crate::pending::Pending;
-use crate::port::{LogOptions, Request, ShardCall, ShardHandle, TopicId};
+use crate::port::{HeldOwner, LogOptions, Request, ShardCall, ShardHandle, TopicId};
 use crate::shards::Shards;
 use crate::wait::WaitPolicy;
 use crate::{Clock, Durability};
@@ -110,7 +110,7 @@ impl TopicContext {
     ) -> Pending<T> {
         call.close_on_fork();
         let cancellation = call.cancellation();
-        let pending = self.shards().request(self.shard(), call, finish);
+        let pending = (self.shards()).request(&HeldOwner::new(|| self.shard()), call, finish);
         let Some(cancellation) = cancellation else {
             return pending;
         };
@@ -125,6 +125,6 @@ impl TopicContext {
         request: Request,
         to_error: impl FnOnce(Failure) -> E + Send + 'static,
     ) -> Pending<Result<(), E>> {
-        self.shards().command(self.shard(), request, to_error)
+        (self.shards()).command(&HeldOwner::new(|| self.shard()), request, to_error)
     }
 }

@@ -21,8 +21,8 @@ pub(crate) use pelton_shard::broker::{
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, CallReply, Called,
     CloseReason, ConsumerHandle, ConsumerSignal, Control, Data, Exemption, Forwarding, Handle,
-    Handler, HandlerDelivery as ShardDelivery, JobWatch, LeasedPool, MoveTopic, NoReply, Outline,
-    PoolPort, Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal,
+    Handler, HandlerDelivery as ShardDelivery, HeldOwner, JobWatch, LeasedPool, MoveTopic, NoReply,
+    Outline, PoolPort, Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal,
     ProducerState, PublishExtras, PushError, QuotaPass, RECEIPTS_PER_PAGE, ReceiptPage,
     ReceiptPages, ReceiptState, ReplyFrom, RequestOrder, Route, SendOrder, Settlement, ShardCall,
     ShardHandle, ShardStats, Source, UnattachedConsumer, UnattachedProducer, UserWaker, WakerSeat,

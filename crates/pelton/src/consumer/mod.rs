@@ -34,7 +34,7 @@ use crate::error::{Action, Error, ErrorKind, RecvError};
 use crate::partitions::{Partitions, needs_one_partition, parent_of};
 use crate::pending::Pending;
 use crate::port::{
-    AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, Lender, Request, Run, Settlement,
+    AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, HeldOwner, Lender, Request, Run, Settlement,
 };
 use crate::shards::Shards;
 use crate::wait::Waiter;
@@ -568,9 +568,8 @@ impl Consumer {
             let (topic, subscription) = (it.topic.name.clone(), it.subscription.clone());
             let request = Request::Consumer(it.handle.id(), ConsumerOp::FlushAcks);
             let to_error = |failure| Action::FlushAcks(topic, subscription).failed(failure);
-            it.topic
-                .shards()
-                .command(it.handle.shard(), request, to_error)
+            let owner = HeldOwner::new(|| it.handle.shard());
+            it.topic.shards().command(&owner, request, to_error)
         };
         Pending::all(
             self.topic.wait_policy(),

@@ -49,6 +49,8 @@ struct Migration {
     paused_ns: Option<u64>,
     sent_ns: u64,
     resumed_ns: u64,
+    /// Whether a request may still arrive behind the barrier that is queued.
+    needs_another_barrier: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -265,14 +267,16 @@ impl Outgoing {
         record.resume_ns = adoption.resumed_ns.saturating_sub(adoption.arrived_ns);
         record.pause_ns = record.release_ns + record.travel_ns + record.resume_ns;
         active.resumed_ns = adoption.resumed_ns;
-        // The barrier queues behind everything that handles sent before they saw the new owner.
-        let barrier = Control::Barrier(Barrier(id.0));
-        cx.shared
-            .push_to_self(Stamped::new(barrier, cx.now.mono_ns));
+        active.queue_barrier(cx);
     }
 
     /// Completes the migration once both lanes are drained up to its barrier.
     pub(super) fn on_barrier(&mut self, cx: &mut MoveCtx<'_>, id: MoveId) {
+        if let Some(active) = self.get_mut(id)
+            && active.needs_another_barrier
+        {
+            return active.queue_barrier(cx);
+        }
         let Some(mut done) = self.active.take_if(|active| active.target.id == id) else {
             return;
         };
@@ -349,6 +353,7 @@ impl Outgoing {
             paused_ns: None,
             sent_ns: 0,
             resumed_ns: 0,
+            needs_another_barrier: false,
         });
         cx.outbox
             .send_move(target, MoveMessage::Offer { memory_bytes, copy });
@@ -375,6 +380,16 @@ impl Outgoing {
 }
 
 impl Migration {
+    /// Queues a barrier behind everything that handles sent before they saw the new owner.
+    fn queue_barrier(&mut self, cx: &MoveCtx<'_>) {
+        // The target defers the topic's acks meanwhile, so a thread that is stopped is not awaited for ever.
+        self.needs_another_barrier =
+            cx.shared.is_held() && cx.now.mono_ns < self.resumed_ns + TIMEOUT_NS;
+        let barrier = Control::Barrier(Barrier(self.target.id.0));
+        cx.shared
+            .push_to_self(Stamped::new(barrier, cx.now.mono_ns));
+    }
+
     /// Detaches the topic if nothing is in flight for it, and schedules a retry otherwise.
     fn try_detach(
         &mut self,

@@ -28,6 +28,7 @@ use pelton_sys::{Clock, Notifier};
 
 mod consumer;
 mod control;
+mod held_owner;
 pub mod memory;
 mod overflow;
 #[cfg(test)]
@@ -57,6 +58,7 @@ pub use control::call::{CallError, CallReply, ShardCall, TopicReport};
 pub use control::frontend::{Frontend, FrontendFactory};
 pub use control::moving::{Barrier, MoveError, MoveRecord, MoveTopic};
 pub(crate) use control::stop::{StopFlag, StopRequest};
+pub use held_owner::HeldOwner;
 pub(crate) use overflow::{Lanes, OverflowReceiver};
 pub use pelton_rings::{UserWaker, WakerSeat};
 pub(crate) use pelton_rings::{WakerSet, catch_panic};
@@ -656,6 +658,8 @@ pub(crate) struct Shared {
     pub(crate) inbox: PriorityRing<Stamped, Data>,
     overflow: Overflow,
     pub(crate) refusals: CachePadded<Refusals>,
+    /// The number of [`HeldOwner`]s.
+    holders: CachePadded<AtomicU64>,
     pub(crate) warnings: Box<Warnings>,
     /// The time of the last turn or poll. Only the shard writes it.
     pub(crate) heartbeat_ns: CachePadded<AtomicU64>,
@@ -693,6 +697,7 @@ impl Shared {
             inbox,
             overflow,
             refusals: CachePadded::default(),
+            holders: CachePadded::default(),
             warnings: Box::new(Warnings::new()),
             heartbeat_ns: CachePadded::default(),
             publishes: ReadyBits::new(PORTS_MAX),

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use pelton_broker::ConsumerId;
 use pelton_broker::storage::Position;
+use pelton_broker::{ConsumerId, NamedOp, Request};
 use pelton_metrics::{Counter, Counters};
+use pelton_sys::Clock;
 
 use super::harness::{TIMEOUT, TestProducer, memory_topic, open_stalled_handler, options, stats};
 use crate::endpoint::slots::SlotAllocator;
@@ -12,8 +13,10 @@ use crate::event_loop::inbox::{Inbox, Item};
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
 use crate::port::memory::Budget;
-use crate::port::{Control, Data, Settlement, Shared, Stamped, reply};
-use crate::{LONG_TURN_NS, open};
+use crate::port::{
+    Control, Data, HeldOwner, MoveTopic, Settlement, ShardCall, Shared, Stamped, block_on, reply,
+};
+use crate::{EngineOptions, LONG_TURN_NS, open};
 
 pub(super) fn ack(entry: u64) -> Data {
     Data::new(
@@ -172,4 +175,37 @@ fn two_shards_with_full_rings_do_not_deadlock() {
         counters.get(Counter::MeshFullData) > 0,
         "the rings never filled"
     );
+}
+
+#[test]
+fn a_request_that_is_pushed_after_its_topic_has_moved_is_not_overtaken() {
+    // The clock stands still, so the move never gives up its wait.
+    let runtime = open(EngineOptions {
+        shards: 2,
+        clock: Clock::manual().0,
+        ..options()
+    })
+    .unwrap();
+    let (source, topic) = memory_topic(&runtime, "t");
+    let target = runtime.handle(1 - source.index());
+    let held = HeldOwner::new(|| runtime.handle(runtime.shard_of("t")));
+    let (reply, moved) = reply();
+    let request = Control::Move(MoveTopic {
+        topic: "t".to_owned(),
+        to: target.index(),
+        reason: "test".to_owned(),
+        reply,
+    });
+    source.control(request).unwrap();
+    while runtime.shard_of("t") == source.index() {
+        stats(target);
+    }
+    let deleted = target.call(Request::Named("t".to_owned(), NamedOp::Delete));
+    // These turns are enough for the rest of the move, and for the deletion.
+    (0..20).for_each(|_| drop((stats(source), stats(target))));
+    let policy = held.call(ShardCall::policy(topic));
+    drop(held);
+    block_on(policy).expect("the topic still exists");
+    block_on(moved).unwrap().unwrap();
+    block_on(deleted).unwrap();
 }

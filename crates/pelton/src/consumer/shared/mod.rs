@@ -21,7 +21,7 @@ use crate::SeekTo;
 use crate::coop::Coop;
 use crate::error::{Action, Error, RecvError};
 use crate::pending::Pending;
-use crate::port::{ConsumerOp, JobWatch, Request, WakerSeat, WorkerSeat, WorkerSet};
+use crate::port::{ConsumerOp, HeldOwner, JobWatch, Request, WakerSeat, WorkerSeat, WorkerSet};
 use crate::wait::{WaitPolicy, Waiter};
 
 /// A pool: one consumer from which any number of threads or tasks receive. Opened with
@@ -301,7 +301,8 @@ impl SharedConsumer {
             let request = Request::Consumer(part.port.attachment()?.id, ConsumerOp::FlushAcks);
             let (topic, subscription) = self.parts.names();
             let to_error = |failure| Action::FlushAcks(topic, subscription).failed(failure);
-            Some(part.topic.shards().command(part.shard(), request, to_error))
+            let owner = HeldOwner::new(|| part.shard());
+            Some(part.topic.shards().command(&owner, request, to_error))
         });
         Pending::all(self.wait_policy(), flushes.collect())
     }

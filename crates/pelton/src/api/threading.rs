@@ -36,7 +36,7 @@
 //!
 //! Sends, flushes, receives, acks and nacks are lock-free. A thread that is preempted within one
 //! delays only the calls that need its own message, job or ack, and the one waiter that it is
-//! waking. There are three exceptions:
+//! waking. There are four exceptions:
 //!
 //! - If a worker is woken for a job and then preempted, that job waits until the worker runs or
 //!   another job arrives.
@@ -46,6 +46,8 @@
 //!   thread that is preempted while writing to one can delay other threads by up to about 2 ms. On
 //!   a busy shard, that recurs each time the queue wraps around (256 requests or 16,384 nacks),
 //!   until one lap after the thread has resumed.
+//! - A move waits for up to 2 s for a thread that is sending a request, such as `flush_acks`, to the
+//!   topic's old shard. Acks and requests for the moved topic wait with it, so that they stay in order.
 //!
 //! These operations can take a lock:
 //!

@@ -17,7 +17,8 @@
 //! Producer rings, consumer rings and permits move with the topic. Only acks and requests are
 //! addressed to a shard, and the source redirects them in order. Everything uses the mesh's data
 //! lane, so nothing overtakes the transfer. Each sender's order is thus preserved without sequence
-//! numbers. Acks are delayed by one round trip, or until no thread [holds](crate::HeldOwner) the source.
+//! numbers. Acks are delayed by one round trip, and by up to 2 s more while a thread
+//! [holds](crate::HeldOwner) the source.
 
 mod catch_up;
 mod copy;

@@ -14,14 +14,14 @@ use crate::migration::locations::{Location, Locations};
 use crate::migration::transfer::MoveCtx;
 use crate::port::{Barrier, Control, MoveError, MoveRecord, MoveTopic, ReplyTo, Stamped};
 
-/// How long to wait for the target, or for the topic to become movable. It is generous because
-/// nothing is paused during the offer, and the target may just have been preempted.
+/// How long to wait for the target, for the topic to become movable, or for a thread to push its
+/// request. It is generous because the target or that thread may just have been preempted.
 const TIMEOUT_NS: u64 = 2_000_000_000;
 /// Extends the offer for a target on another file system, which has to copy the packs: 20 MB/s.
 const PACK_NS_PER_BYTE: u64 = 50;
 /// How long to wait for the pack that is being written of a topic. Nothing is paused meanwhile.
 const PACKING_TIMEOUT_NS: u64 = 30_000_000_000;
-/// Interval between attempts to detach the topic.
+/// Interval between attempts to detach the topic, or to queue the barrier.
 const RETRY_NS: u64 = 100_000;
 
 /// The topics leaving this shard. They move one at a time, in request order.
@@ -49,8 +49,8 @@ struct Migration {
     paused_ns: Option<u64>,
     sent_ns: u64,
     resumed_ns: u64,
-    /// Whether a request may still arrive behind the barrier that is queued.
-    needs_another_barrier: bool,
+    /// Set while the barrier waits for a [`HeldOwner`](crate::HeldOwner).
+    barrier_retry_ns: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +88,8 @@ impl Outgoing {
         match active.phase {
             Phase::Offered { deadline_ns } => Some(deadline_ns),
             Phase::Accepted { retry_ns, .. } => Some(retry_ns),
-            Phase::Committing | Phase::Transferred { .. } => None,
+            Phase::Committing => None,
+            Phase::Transferred { .. } => active.barrier_retry_ns,
         }
     }
 
@@ -147,6 +148,9 @@ impl Outgoing {
         let Some(active) = &mut self.active else {
             return;
         };
+        if active.barrier_retry_ns.is_some() {
+            active.try_queue_barrier(cx);
+        }
         let result = match active.phase {
             Phase::Offered { deadline_ns } if cx.now.mono_ns >= deadline_ns => {
                 Err(active.error(&AbortReason::TimedOut))
@@ -267,16 +271,11 @@ impl Outgoing {
         record.resume_ns = adoption.resumed_ns.saturating_sub(adoption.arrived_ns);
         record.pause_ns = record.release_ns + record.travel_ns + record.resume_ns;
         active.resumed_ns = adoption.resumed_ns;
-        active.queue_barrier(cx);
+        active.try_queue_barrier(cx);
     }
 
     /// Completes the migration once both lanes are drained up to its barrier.
     pub(super) fn on_barrier(&mut self, cx: &mut MoveCtx<'_>, id: MoveId) {
-        if let Some(active) = self.get_mut(id)
-            && active.needs_another_barrier
-        {
-            return active.queue_barrier(cx);
-        }
         let Some(mut done) = self.active.take_if(|active| active.target.id == id) else {
             return;
         };
@@ -353,7 +352,7 @@ impl Outgoing {
             paused_ns: None,
             sent_ns: 0,
             resumed_ns: 0,
-            needs_another_barrier: false,
+            barrier_retry_ns: None,
         });
         cx.outbox
             .send_move(target, MoveMessage::Offer { memory_bytes, copy });
@@ -380,14 +379,17 @@ impl Outgoing {
 }
 
 impl Migration {
-    /// Queues a barrier behind everything that handles sent before they saw the new owner.
-    fn queue_barrier(&mut self, cx: &MoveCtx<'_>) {
-        // The target defers the topic's acks meanwhile, so a thread that is stopped is not awaited for ever.
-        self.needs_another_barrier =
-            cx.shared.is_held() && cx.now.mono_ns < self.resumed_ns + TIMEOUT_NS;
-        let barrier = Control::Barrier(Barrier(self.target.id.0));
-        cx.shared
-            .push_to_self(Stamped::new(barrier, cx.now.mono_ns));
+    /// Queues the barrier behind everything that handles sent before they saw the new owner, unless
+    /// a thread has yet to push its request.
+    fn try_queue_barrier(&mut self, cx: &MoveCtx<'_>) {
+        let now_ns = cx.now.mono_ns;
+        // The target defers the topic's acks meanwhile, so a stopped thread is not awaited for ever.
+        let must_wait = cx.shared.is_held() && now_ns < self.resumed_ns + TIMEOUT_NS;
+        self.barrier_retry_ns = must_wait.then_some(now_ns + RETRY_NS);
+        if !must_wait {
+            let barrier = Control::Barrier(Barrier(self.target.id.0));
+            cx.shared.push_to_self(Stamped::new(barrier, now_ns));
+        }
     }
 
     /// Detaches the topic if nothing is in flight for it, and schedules a retry otherwise.

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use pelton_testkit::{Signal, send_signal};
+
 /// Size of the backing file, enough for a few runs.
 const DISK_BYTES: u64 = 256 << 20;
 
@@ -238,7 +240,7 @@ impl LoopDisk {
 
     /// Stops the process and snapshots the disk.
     pub(crate) fn cut(&self, child: &Child) {
-        run(Command::new("kill").args(["-STOP", &child.id().to_string()])).expect("it stops");
+        send_signal(child, Signal::SIGSTOP);
         self.save(0);
     }
 

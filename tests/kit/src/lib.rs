@@ -18,6 +18,7 @@ mod wait;
 
 pub use client::{Client, raw_send_frame, send_frame, send_frame_with};
 pub use http::{Request, Response};
+pub use nix::sys::signal::Signal;
 pub use polling::{PollingClient, State};
-pub use server::{Refusal, Server, binary, refused_start, serve, status_kib};
+pub use server::{Refusal, Server, binary, refused_start, send_signal, serve, status_kib};
 pub use wait::{TIMEOUT, wait_for, wait_until, wait_within};

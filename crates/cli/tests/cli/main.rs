@@ -129,9 +129,7 @@ fn replay_stops_when_interrupted_between_events() {
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     std::thread::sleep(std::time::Duration::from_secs(3));
-    let pid = run.id().to_string();
-    let signalled = Command::new("kill").args(["-INT", &pid]).status();
-    assert!(signalled.unwrap().success());
+    pelton_testkit::send_signal(&run, pelton_testkit::Signal::SIGINT);
     let until = std::time::Instant::now() + std::time::Duration::from_secs(30);
     let code = loop {
         if let Some(status) = run.try_wait().unwrap() {

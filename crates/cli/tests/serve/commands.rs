@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Output, Stdio};
 
 use pelton_shard::has_lost_reader;
-use pelton_testkit::{Server, binary, wait_until};
+use pelton_testkit::{Server, Signal, binary, send_signal, wait_until};
 use pelton_wire::commands::SubType;
 use serde_json::{Value, json};
 
@@ -110,22 +110,16 @@ fn a_reader_at_the_end_misses_nothing_while_it_is_detached() {
             "consume", "t", "--from", "latest", "-n", "2", "--idle", "60s",
         ],
     );
-    let signal = |name: &str| {
-        Command::new("kill")
-            .args([name, &reader.id().to_string()])
-            .status()
-            .unwrap()
-    };
     let stats = "/admin/v2/persistent/public/default/t/stats";
     while !server
         .get(stats)
         .to_string()
         .contains(r#""availablePermits":2"#)
     {}
-    signal("-STOP");
+    send_signal(&reader, Signal::SIGSTOP);
     server.update("PUT", "/admin/v2/persistent/public/default/t/unload", "");
     ok(&server, "produce t missed last");
-    signal("-CONT");
+    send_signal(&reader, Signal::SIGCONT);
     assert_eq!(reader.wait_with_output().unwrap().stdout, b"missed\nlast\n");
 }
 
@@ -191,10 +185,7 @@ fn a_pipe_that_closes_after_acks_is_reported() {
         if is_closed {
             close_pipe(reader, &writer);
         }
-        Command::new("kill")
-            .arg(consumer.id().to_string())
-            .status()
-            .unwrap();
+        send_signal(&consumer, Signal::SIGTERM);
         let errors = String::from_utf8(consumer.wait_with_output().unwrap().stderr).unwrap();
         assert_eq!(errors.contains("use --count"), is_closed, "{errors}");
     }

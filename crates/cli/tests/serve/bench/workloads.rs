@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
-use pelton_testkit::{Server, binary};
+use pelton_testkit::{Server, Signal, binary, send_signal};
 use serde_json::{Value, json};
 
 use crate::commands::{error, ok};
@@ -161,10 +161,6 @@ fn groups_have_their_own_topics_on_a_server() {
 /// With a timeout for each partition, this would take longer than a test may.
 #[test]
 fn a_run_against_a_frozen_server_ends_and_says_what_is_missing() {
-    let signal = |name: &str, pid: u32| {
-        let status = Command::new("kill").arg(name).arg(pid.to_string()).status();
-        assert!(status.unwrap().success());
-    };
     let server = Server::start(&[]);
     let line = format!(
         "bench run {} --partitions 64 --rate 200 --duration 1h --warm-up 0 --json",
@@ -181,11 +177,11 @@ fn a_run_against_a_frozen_server_ends_and_says_what_is_missing() {
         .map(Result::unwrap)
         .filter(|it| it.contains(" s  sent "));
     seconds.next().unwrap();
-    signal("-STOP", server.child.id());
+    send_signal(&server.child, Signal::SIGSTOP);
     seconds.nth(1).unwrap();
-    signal("-INT", run.id());
+    send_signal(&run, Signal::SIGINT);
     let out = run.wait_with_output().unwrap();
-    signal("-CONT", server.child.id());
+    send_signal(&server.child, Signal::SIGCONT);
     assert_eq!(out.status.code(), Some(1));
     let report: Value = serde_json::from_slice(&out.stdout).unwrap();
     for (list, expected) in [

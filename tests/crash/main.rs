@@ -80,11 +80,11 @@ mod tests {
     }
 
     fn cut_power(workloads: &[Workload]) {
-        if let Some(why) = LoopDisk::missing() {
-            return crate::skip::skip("loop devices", why);
-        }
         for &workload in workloads {
-            let disk = LoopDisk::new().expect("a loop file can be mounted");
+            let disk = match LoopDisk::new() {
+                Ok(disk) => disk,
+                Err(why) => return crate::skip::skip("mount", why),
+            };
             lives(Storage::Disk(disk), workload, number("POWER_CUTS", 2));
         }
     }

@@ -62,7 +62,7 @@ pub(crate) struct LoopDisk {
 
 impl LoopDisk {
     /// Returns the reason why loop mounts are unavailable, if they are.
-    pub(crate) fn missing() -> Option<&'static str> {
+    fn missing() -> Option<&'static str> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let is_root = status
             .lines()

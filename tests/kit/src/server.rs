@@ -155,7 +155,7 @@ impl Server {
 
     /// Makes the server reload its certificates, keys and passwords.
     pub fn reload(&self) {
-        self.signal(Signal::SIGHUP);
+        send_signal(&self.child, Signal::SIGHUP);
     }
 
     /// Waits for a log line that contains all of `parts`.
@@ -250,7 +250,7 @@ impl Server {
 
     /// Requests a graceful shutdown.
     pub fn terminate(&self) {
-        self.signal(Signal::SIGTERM);
+        send_signal(&self.child, Signal::SIGTERM);
     }
 
     /// Shuts the server down gracefully, and asserts that it exits with status 0.
@@ -262,10 +262,6 @@ impl Server {
     /// Kills the server and returns its directory.
     pub fn kill(mut self) -> TempDir {
         self.data.take().expect("the server owns its directory")
-    }
-
-    fn signal(&self, signal: Signal) {
-        send_signal(&self.child, signal);
     }
 }
 

@@ -228,7 +228,8 @@ fn an_ack_under_a_lease_is_stored_within_the_delay() {
 /// The delay after which the log stores acks counts from its last commit. An ack that has missed a
 /// commit must not be stored later for that.
 ///
-/// For 100 ms after a stream, a fold finds the ack. A tail that has grown still has sweeps then, but they come too late.
+/// For 100 ms after a stream, a fold finds the ack in time. After that, a tail that has grown has only its sweeps,
+/// which come too late, so the ack has to notify the shard.
 #[test]
 fn an_ack_under_a_lease_is_stored_within_the_delay_beside_a_commit_of_another_topic() {
     let cases = [(0, 0), (100, 105), (100, 125), (200, 105)];

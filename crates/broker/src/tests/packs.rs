@@ -441,6 +441,23 @@ fn a_start_by_time_within_a_hole_is_a_gap_before_and_after_its_trim() {
 }
 
 #[test]
+fn a_start_by_time_after_a_hole_is_no_gap_if_a_later_entry_shares_its_extent() {
+    let (mut world, consumer) = published(|_, _| {});
+    world.at_ms(600_000);
+    world.publish_with(|_| {});
+    world.run_until_idle();
+    world.flow(consumer, 1 << 20);
+    world.got.retain(|got| ![0, ENTRIES].contains(&got.1.entry));
+    world.ack_all();
+    let mut world = world.pack();
+    assert_eq!(world.stored(), 2);
+    assert!(world.has_gap_since(START_MS + ENTRIES - 1));
+    for ms in [START_MS + ENTRIES, 600_000] {
+        assert!(!world.has_gap_since(ms), "{ms}");
+    }
+}
+
+#[test]
 fn a_cumulative_ack_removes_packed_entries_only_if_its_ledger_is_known() {
     let mut world = mostly_acked(Policy::default()).restart(Options::default());
     let consumer = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();

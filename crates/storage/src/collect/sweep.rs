@@ -28,8 +28,6 @@ pub struct Removal {
     pub slot: TopicSlot,
     /// Ascending ranges of live ordinals within one loaded extent.
     pub ordinals: Vec<Range<u64>>,
-    /// The latest publish time in that extent, in Unix milliseconds.
-    pub max_ms: u64,
 }
 
 #[derive(Debug)]
@@ -111,11 +109,7 @@ impl Sweep {
             }
             if !ordinals.is_empty() && extent.is_loaded() {
                 self.walk.ordinal = end;
-                *removal = Some(Removal {
-                    slot,
-                    ordinals,
-                    max_ms: acked.max_ms,
-                });
+                *removal = Some(Removal { slot, ordinals });
                 break;
             }
             // An extent whose page cannot be read is left for a later sweep.

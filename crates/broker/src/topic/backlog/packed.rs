@@ -72,8 +72,9 @@ impl Topic {
         self.correct_estimates(subs, &cx.log);
         self.skip_holes(&removal.ordinals, subs, cx);
         if let Some(last) = removal.ordinals.last() {
-            let (end, until_ms) = self.retained.collected;
-            self.retained.collected = (end.max(last.end), until_ms.max(removal.max_ms));
+            let last_ms = cx.log.publish_ms(removal.slot, last.end - 1);
+            let collected = (last.end, last_ms.unwrap_or(u64::MAX));
+            self.retained.collected = self.retained.collected.max(collected);
         }
         cx.log.remove(removal);
     }

@@ -206,8 +206,6 @@ fn a_request_that_is_pushed_after_its_topic_has_moved_is_not_overtaken() {
     let policy = held.call(ShardCall::policy(topic));
     drop(held);
     block_on(policy).expect("the topic still exists");
-    // Without a timer, the source needs another cause for a turn.
-    stats(source);
     block_on(moved).unwrap().unwrap();
     block_on(deleted).unwrap();
 }

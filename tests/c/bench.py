@@ -14,6 +14,7 @@ from pathlib import Path
 
 PROGRAMS = [Path(sys.argv[1]).resolve() / name for name in ("bench", "rust_bench")]
 ROUNDS = 15
+COUNTED_RUNS = 5
 # The most instructions that C may take for each one that Rust takes.
 MAX_RATIO = 1.35
 
@@ -26,7 +27,9 @@ def instructions(program, messages=100_000):
 
 
 def counts():
-    c, rust = map(instructions, PROGRAMS)
+    # Under Valgrind on a busy host, a process can stop trusting the CPU's counter. It then reads the kernel's clock,
+    # which adds about ten instructions to each message, so the least of several runs counts.
+    c, rust = (min(instructions(program) for _ in range(COUNTED_RUNS)) for program in PROGRAMS)
     print(f"send, receive and ack: C {c:.1f}, Rust {rust:.1f} instructions; ratio {c / rust:.2f}, target at most {MAX_RATIO}")
     if c > MAX_RATIO * rust:
         sys.exit("the target for instructions is missed")

@@ -157,6 +157,7 @@ mod tests {
             (run_packs, 97),
             (run_packs, 76),
             (run_times, 7_756),
+            (run_times, 534_975_391_397),
             (run_moves, 3_601),
             (run_packs, 623),
             (run_packs, 718),

@@ -514,6 +514,10 @@ impl World {
                 }
             }
             self.run_until_idle()?;
+            // Each turn takes time, so another entry may have become due and been delivered meanwhile.
+            if (0..CONSUMERS).any(|at| self.rules.held(at, 0).is_some()) {
+                continue;
+            }
             let Some(due_ns) = self.core.next_deadline() else {
                 break;
             };

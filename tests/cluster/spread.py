@@ -88,13 +88,18 @@ def check_shares(trial):
         (bundle,) = node.get("/admin/v2/broker-stats/topics")["public/default"].values()
         return sum(it["bytesInCounter"] for it in bundle["persistent"].values())
 
+    def are_even():
+        before, receipts = [received(node) for node in nodes], len(trial.history.events("receipted"))
+        until("more receipts", lambda: len(trial.history.events("receipted")) > receipts + 200 * len(trial.topics))
+        carried = [received(node) - old for node, old in zip(nodes, before)]
+        shares = [it / sum(carried) for it in carried]
+        print("     shares of the bytes:", *(f"{it:.1%}" for it in shares))
+        return all(abs(it * len(nodes) - 1) <= 0.1 for it in shares)
+
     trial.wait_receipts(time.monotonic())
-    before, receipts = [received(node) for node in nodes], len(trial.history.events("receipted"))
-    until("more receipts", lambda: len(trial.history.events("receipted")) > receipts + 200 * len(trial.topics))
-    carried = [received(node) - old for node, old in zip(nodes, before)]
-    shares = [it / sum(carried) for it in carried]
-    print("     shares of the bytes:", *(f"{it:.1%}" for it in shares))
-    assert all(abs(it * len(nodes) - 1) <= 0.1 for it in shares), carried
+    # A producer queues its messages while its partition moves. On a busy host it takes seconds to catch up, and its
+    # node gets more than its share meanwhile.
+    until("even shares of the bytes", are_even)
 
 
 class Trap:

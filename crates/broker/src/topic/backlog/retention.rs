@@ -36,7 +36,8 @@ pub(in crate::topic) struct Retained {
     /// The end of the entries that this run has released, and a Unix millisecond after which none of them
     /// was published.
     released: (u64, u64),
-    /// The same for the entries that the collector has removed in this run.
+    /// The end of the entries that the collector has removed in this run, and the publish time of the last one.
+    /// An earlier entry with a later time is from before a backward step of the clock, and so is at least as old.
     pub(super) collected: (u64, u64),
 }
 

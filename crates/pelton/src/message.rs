@@ -78,7 +78,7 @@ impl Timestamp {
     }
 
     /// Like [`Timestamp::unix_ms`], with another source of the present time.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn resolve(self, now_ms: impl FnOnce() -> u64) -> u64 {
         match self {
             Timestamp::Unset => 0,
@@ -256,7 +256,7 @@ impl<'a> Message<'a> {
     }
 
     /// Returns whether it is nothing but a payload.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_bare(&self) -> bool {
         self.key.is_none()
             && self.intended_ns == 0
@@ -281,7 +281,7 @@ impl<'a> Message<'a> {
     }
 
     /// Returns whether it has a delivery time or a deadline.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn has_times(&self) -> bool {
         !matches!(
             (self.deliver, self.deadline),
@@ -290,7 +290,7 @@ impl<'a> Message<'a> {
     }
 
     /// Returns whether it has a delivery time, with which no shared tail takes it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_delayed(&self) -> bool {
         !matches!(self.deliver, Timestamp::Unset)
     }
@@ -301,20 +301,20 @@ impl<'a> Message<'a> {
     /// memory on every path, and forgets which of its options the application has set. A send then
     /// has to load and test them all. The copy is made field by field, because the compiler would
     /// replace `*self` by the original.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn for_slow_path(&self) -> Message<'a> {
         Message { ..*self }
     }
 
     /// Returns the encoded size of the message, including its header.
     #[must_use]
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn framed_bytes(&self) -> usize {
         framed_bytes(self.key, self.frame().content_bytes())
     }
 
     /// Returns the fields that are stored with the message.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn frame(&self) -> Frame<'a> {
         Frame {
             key: self.key,
@@ -325,7 +325,7 @@ impl<'a> Message<'a> {
     }
 
     /// Returns the message at the start of an encoded body, or an empty one if that is malformed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn first_of(body: &'a [u8]) -> Message<'a> {
         // `split` tests the length once for each field of the header. The compiler cannot combine
         // those tests well, but it removes them after this one.
@@ -338,7 +338,7 @@ impl<'a> Message<'a> {
         Message::default()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn from_frame(frame: Frame<'a>) -> Message<'a> {
         Message {
             key: frame.key,
@@ -415,21 +415,21 @@ mod sealed {
     impl<T: AsRef<[u8]>> Sealed for T {
         const IS_PAYLOAD: bool = true;
 
-        #[inline(always)]
+        #[cfg_attr(not(debug_assertions), inline(always))]
         fn as_message(&self) -> Message<'_> {
             Message::new(self)
         }
     }
 
     impl Sealed for Message<'_> {
-        #[inline(always)]
+        #[cfg_attr(not(debug_assertions), inline(always))]
         fn as_message(&self) -> Message<'_> {
             *self
         }
     }
 
     impl Sealed for &Message<'_> {
-        #[inline(always)]
+        #[cfg_attr(not(debug_assertions), inline(always))]
         fn as_message(&self) -> Message<'_> {
             **self
         }
@@ -437,7 +437,7 @@ mod sealed {
 }
 
 /// Appends a message whose size the caller has checked.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn frame(body: &mut Vec<u8>, message: &Message<'_>) {
     message.frame().encode(body);
 }

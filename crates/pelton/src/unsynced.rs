@@ -63,7 +63,7 @@ impl WrittenTopic {
     }
 
     /// Returns whether it is not [`WrittenTopic::NONE`]. No engine has the id 0.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_some(self) -> bool {
         self.engine_id != 0
     }

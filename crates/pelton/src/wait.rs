@@ -203,7 +203,7 @@ impl Waiter {
 
     /// Like [`Waiter::wait`], for a waiter that is a field of `owner` and an `attempt` that needs
     /// all of `owner`. Both cannot be borrowed at once, so this waits on a copy and writes it back.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn wait_in<O: ?Sized, T>(
         owner: &mut O,
         waiter_of: impl Fn(&mut O) -> &mut Waiter,

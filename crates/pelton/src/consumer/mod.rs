@@ -703,7 +703,7 @@ impl Consumer {
     }
 
     /// Registers `waker`, and returns the next entry of its own queue, or else the result of `if_empty`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_own_or(
         &mut self,
         waker: Option<&Waker>,

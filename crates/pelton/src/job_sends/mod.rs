@@ -130,7 +130,7 @@ impl JobSends {
 }
 
 /// Returns whether this thread is running a worker.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn is_in_job() -> bool {
     IS_IN_JOB.get()
 }

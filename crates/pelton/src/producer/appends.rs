@@ -65,13 +65,13 @@ impl Appends {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn ledger(&self) -> u64 {
         self.watermark.ledger()
     }
 
     /// Records the producer's latest append.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn add(&self, entry: u64) {
         if self.end.load(Ordering::Relaxed) != entry {
             self.run_start.store(entry, Ordering::Relaxed);

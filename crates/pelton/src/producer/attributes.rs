@@ -28,7 +28,7 @@ pub(super) struct EntryAttributes {
 
 impl EntryAttributes {
     /// Returns the attributes of an entry of one message.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn single(key: Option<&[u8]>, intended_ns: u64) -> EntryAttributes {
         EntryAttributes {
             messages: 1,
@@ -50,7 +50,7 @@ impl EntryAttributes {
     }
 
     /// Includes the times and sequence id of a message that `messages` already counts.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn add(&mut self, message: &Message<'_>, clock: &Clock) {
         if message.has_extras() {
             self.numbered += u32::from(message.sequence.is_some());
@@ -86,7 +86,7 @@ impl EntryAttributes {
         })
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn extras(&self) -> Option<PublishExtras> {
         let mut extras = self.extras?;
         if let Some(numbered) = &mut extras.numbered {
@@ -101,7 +101,7 @@ impl EntryAttributes {
 
 /// Sets the attributes of an entry of one message in its slot, where they are empty. They are large,
 /// and collecting them in an [`EntryAttributes`] would copy them several times.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn write_single(extras: &mut PublishExtras, message: &Message<'_>, clock: &Clock) {
     combine(extras, message, true, clock);
     if let Some(numbered) = &mut extras.numbered {

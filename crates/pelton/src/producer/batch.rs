@@ -53,7 +53,7 @@ impl Producer {
     }
 
     /// Encodes `messages` as one entry and sends it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn queue_batch<M: AsMessage>(
         &mut self,
         messages: impl IntoIterator<Item = M>,

@@ -99,7 +99,7 @@ struct Burst<'p, 'm> {
 }
 
 impl Burst<'_, '_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn can_gather(&self, message: &Message<'_>) -> bool {
         message.is_bare() && framed_bytes(None, message.payload.len()) <= self.bytes_max
     }
@@ -114,7 +114,7 @@ impl Burst<'_, '_> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn send_run(&mut self) {
         if self.gathered > 0 {
             self.send_gathered();
@@ -136,7 +136,7 @@ impl Burst<'_, '_> {
         let (count, last) = producer.handle.append_run(
             (appendable, framed_bytes(None, 0)),
             &producer.clock,
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             |payload, body| frame_in_place(body, None).copy_from_slice(payload),
         );
         let (refused, receipt) = (
@@ -149,7 +149,7 @@ impl Burst<'_, '_> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn send_one(&mut self, message: &Message<'_>) -> Result<(), SendError> {
         self.producer.check_message(message)?;
         match self.producer.append(message) {
@@ -159,7 +159,7 @@ impl Burst<'_, '_> {
         Ok(())
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn count_appended(&mut self, count: usize, last: Option<Receipt>) {
         (self.appended, self.last) = (self.appended + count, last);
         // An append uses no slot of the queue, so an endless iterator might never run out of room.
@@ -167,7 +167,7 @@ impl Burst<'_, '_> {
         self.has_room = self.appended < self.producer.handle.capacity();
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn queue(&mut self, message: &Message<'_>) {
         self.producer
             .handle

@@ -162,7 +162,7 @@ impl Outlet {
 
     /// Sends one output if the destination has room. Otherwise `waker` is woken when it is worth
     /// trying again.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn offer(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
         if self.port.is_none() {
             self.take_port();
@@ -189,7 +189,7 @@ impl Outlet {
     /// Tries to append an output without an id to the destination's shared tail, and returns
     /// whether it did. It fails for the first output of a run, because only [`Outlet::offer`] takes
     /// the port. The outlet must not need a sync.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn append(&mut self, output: &Output<'_>) -> bool {
         match &mut self.port {
             Some(port) => output.times.is_none() && port.append(output),
@@ -257,7 +257,7 @@ impl Port {
     }
 
     /// Sends an output if there is room, after registering `waker`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn forward(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
         if let Some(waker) = waker {
             self.producer.handle.signal().wait_for_space(waker);
@@ -277,7 +277,7 @@ impl Port {
         self.queue_output(output, waker)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn append(&mut self, output: &Output<'_>) -> bool {
         let Producer { handle, clock, .. } = &mut self.producer;
         let outline = Outline {

@@ -182,7 +182,7 @@ impl Producer {
     /// message.ack();
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn send<M: AsMessage>(&mut self, message: M) -> Result<Receipt, SendError> {
         match M::IS_PAYLOAD {
             true => self.send_payload(message.as_message().payload),
@@ -190,7 +190,7 @@ impl Producer {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn send_payload(&mut self, payload: &[u8]) -> Result<Receipt, SendError> {
         if framed_bytes(None, payload.len()) <= self.inline_bytes_max
             && let Some(receipt) = self.append_stored(&Message::new(payload))
@@ -219,7 +219,7 @@ impl Producer {
     ///
     /// # Errors
     /// Same as [`Producer::send`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check_message(&message)?;
         if self.watermarked.is_none()
@@ -256,7 +256,7 @@ impl Producer {
     }
 
     /// Queues a message for which room has been reserved, and notifies the shard.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn queue_reserved(&mut self, message: &Message<'_>) -> Receipt {
         self.push_one(message);
         match self.topic.durability {
@@ -291,7 +291,7 @@ impl Producer {
     /// assert_eq!(receipt.wait()?, consumer.recv_message()?.position());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_send<M: AsMessage>(&mut self, message: M) -> Result<Receipt, TrySendError<M>> {
         match self.try_send_borrowed(message.as_message()) {
             Ok(receipt) => Ok(receipt),
@@ -299,7 +299,7 @@ impl Producer {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn try_send_borrowed(&mut self, message: Message<'_>) -> Result<Receipt, TrySendError<()>> {
         let checked = self.check_message(&message);
         if checked.is_ok()
@@ -312,7 +312,7 @@ impl Producer {
     }
 
     /// Queues `message` if `room` was reserved for it, and otherwise returns the cause.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn queue_if_reserved(
         &mut self,
         message: &Message<'_>,
@@ -432,7 +432,7 @@ impl Producer {
         self.flush()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn check_message(&self, message: &Message<'_>) -> Result<(), SendError> {
         if message.sequence.is_some()
             && (self.refuses_sequences.load(Ordering::Relaxed) || !self.handle.may_deduplicate())
@@ -451,7 +451,7 @@ impl Producer {
         self.check(message.key, message.frame().content_bytes())
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn check(&self, key: Option<&[u8]>, payload_bytes: usize) -> Result<(), SendError> {
         let (bytes, key_bytes) = (framed_bytes(key, payload_bytes), key.map_or(0, <[u8]>::len));
         if self.fits(bytes, key_bytes) {
@@ -460,13 +460,13 @@ impl Producer {
         Err(self.size_error(bytes, key_bytes))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn fits(&self, bytes: usize, key_bytes: usize) -> bool {
         bytes <= self.topic.entry_limit.bytes && key_bytes <= KEY_BYTES_MAX
     }
 
     /// Like [`Producer::check_message`], for a part of a batch.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn check_batched(&self, message: &Message<'_>) -> Result<(), SendError> {
         if message.id.is_some() {
             let topic = self.topic.name.clone();
@@ -542,7 +542,7 @@ impl Producer {
         })
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn wait_for_room(&mut self, bytes: usize) -> Result<(), SendError> {
         match self.reserve(bytes, None)? {
             true => Ok(()),
@@ -579,13 +579,13 @@ impl Producer {
     }
 
     /// Whether an entry of `bytes` can be pushed now. If so, its slot has a buffer for it.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn reserve(&mut self, bytes: usize, waker: Option<&Waker>) -> Result<bool, SendError> {
         Ok(self.has_room()? && self.handle.reserve(bytes, waker))
     }
 
     /// Returns whether the ring has a free slot. Fails if the producer does not accept entries.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn has_room(&mut self) -> Result<bool, SendError> {
         // Read the state once. `DiskFull` can change back to `Open`, so a second read for the error
         // could find no cause.
@@ -645,7 +645,7 @@ impl Producer {
         })
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn push_one(&mut self, message: &Message<'_>) {
         if let Some(sequence) = message.sequence {
             self.handle.note_id(sequence);
@@ -655,7 +655,7 @@ impl Producer {
         self.handle.prefetch();
         self.handle.push(
             self.arrival_ns(message.intended_ns),
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             |slot| {
                 match slot.body.inline(message.framed_bytes()) {
                     Some(body) if !message.frame().has_attributes() => {
@@ -695,7 +695,7 @@ impl Producer {
 
     /// Queues an entry, for which there must be room. `fill` receives the batch buffer and the
     /// slot's body.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn push(&mut self, attributes: &EntryAttributes, fill: impl FnOnce(&mut Vec<u8>, &mut Body)) {
         let arrived_ns = self.arrival_ns(attributes.intended_ns);
         let extras = attributes.extras();
@@ -706,7 +706,7 @@ impl Producer {
         self.handle.prefetch();
         self.handle.push(
             arrived_ns,
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             |slot| {
                 fill(&mut self.batch, &mut slot.body);
                 slot.messages = attributes.messages;
@@ -725,7 +725,7 @@ impl Producer {
     }
 
     /// Returns whether a job runs on this thread, and the exemption of its next entry.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn job_context(&self) -> (bool, Exemption) {
         match job_sends::is_in_job() {
             true => (true, self.job_exemption()),
@@ -761,7 +761,7 @@ impl Producer {
         job_outputs::record(&receipt, self);
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn arrival_ns(&self, intended_ns: u64) -> u64 {
         match intended_ns {
             0 => self.clock.now_ns(),
@@ -770,7 +770,7 @@ impl Producer {
     }
 
     /// The receipt of the entry pushed last.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn receipt(&mut self) -> Receipt {
         if self.handle.has_unused_tail() {
             self.use_tail();

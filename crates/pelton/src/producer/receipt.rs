@@ -54,7 +54,7 @@ enum Outcome {
 /// The compiler's own drop of an `Outcome` is too large to be inlined. Each send to a memory topic would
 /// call it, although that receipt owns nothing.
 impl Drop for Receipt {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         #[inline(never)]
         fn release(appends: Arc<Appends>, seat: OnceBox<WakerSeat>) {
@@ -73,17 +73,17 @@ impl Drop for Receipt {
 }
 
 impl Receipt {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn new(outcome: Outcome) -> Receipt {
         Receipt(ManuallyDrop::new(outcome))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn stored(position: Position, topic: WrittenTopic) -> Receipt {
         Receipt::new(Outcome::Stored(position, topic))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn appended(position: Position, appends: Arc<Appends>) -> Receipt {
         Receipt::new(Outcome::Appended {
             position,
@@ -99,7 +99,7 @@ impl Receipt {
     }
 
     /// Returns the page of an entry that was queued, and the entry's index there.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn place(&self) -> Option<(&Arc<ReceiptPage>, u8)> {
         match &*self.0 {
             Outcome::Stored(..) | Outcome::Appended { .. } => None,
@@ -548,7 +548,7 @@ impl ReceiptTracker {
     }
 
     /// Returns the receipt of `sequence`, which must be the last one pushed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn receipt(&self, sequence: u64, wait: WaitPolicy) -> Receipt {
         let page = Arc::clone(self.pages.back().expect("an entry was pushed"));
         let index = (sequence % PAGE) as u8;

@@ -46,7 +46,7 @@ impl Producer {
         };
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn receipt_of_append(&mut self, position: Position) -> Receipt {
         let receipt = match self.watermarked.as_mut().and_then(|it| it.record(position)) {
             None => Receipt::stored(position, self.written_topic),
@@ -59,7 +59,7 @@ impl Producer {
     }
 
     /// Calls `append`, and once more after a wait for a block if that was all it lacked.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn append_or_wait(
         &mut self,
         mut append: impl FnMut(&mut Producer) -> Option<Receipt>,
@@ -107,7 +107,7 @@ impl Producer {
     }
 
     /// Appends a message to the tail, if it can take it now.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
         match self.watermarked {
             None => self.append_stored(message),
@@ -144,7 +144,7 @@ impl Producer {
     ///
     /// Most callers drop such a receipt at once. The compiler then leaves out the receipt and its position, but
     /// only if the same call cannot return another kind of receipt.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn append_stored(&mut self, message: &Message<'_>) -> Option<Receipt> {
         debug_assert!(self.watermarked.is_none());
         if message.id.is_some() {
@@ -170,7 +170,7 @@ impl Producer {
         self.append_any(message)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn append_any(&mut self, message: &Message<'_>) -> Option<Receipt> {
         if message.id.is_some() {
             return self.append_with_id(message);
@@ -203,7 +203,7 @@ impl Producer {
     }
 
     /// Appends a message without an id, properties or an event time.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn append_unframed(&mut self, message: &Message<'_>) -> Option<Position> {
         if message.has_extras() {
             return self.append_with_options(message, None);
@@ -213,7 +213,7 @@ impl Producer {
 
     /// Appends a message that has delivery options. The code is separate from that for plain
     /// messages, which therefore test for all options at once.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn append_with_options(
         &mut self,
         message: &Message<'_>,
@@ -234,7 +234,7 @@ impl Producer {
 
     /// Frames a message without properties or an event time straight into the block. `options` has
     /// its deadline, its sequence id and its id.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn append_in_place(
         &mut self,
         message: &Message<'_>,
@@ -254,7 +254,7 @@ impl Producer {
             &outline,
             now_ns,
             &self.clock,
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             |body| frame_in_place(body, key).copy_from_slice(payload),
         );
         self.handle.wake_readers();
@@ -285,7 +285,7 @@ impl Producer {
     }
 
     /// Returns whether the tail takes messages of this kind.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn suits_tail(&self, message: &Message<'_>) -> bool {
         let marks_ids = || self.handle.shared_tail().is_some_and(|it| it.marks_ids());
         !message.is_delayed() && (message.id.is_none() || marks_ids())
@@ -300,7 +300,7 @@ impl Producer {
     /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether
     /// it has drained. `is_numbered` says whether the next entry has sequence ids, and `message` is that entry if it can
     /// have an id.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn drain_queue(&mut self, is_numbered: bool, message: Option<&Message<'_>>) -> bool {
         self.handle.is_tail_open()
             && (!is_numbered || self.handle.does_tail_take_sequences())

@@ -99,7 +99,7 @@ impl Worker {
     }
 
     /// Returns the job and the attempt of the message that it has received last.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn identify(&self, message: &ReceivedMessage) -> (Unfinished, u32) {
         let pool = self.pools.current();
         let job = Unfinished {

@@ -189,7 +189,7 @@ impl Acker {
 
     /// Acknowledges `count` consecutive entries that this consumer has received, of which the first
     /// has the ordinal `first`. There must be at least one. `position` takes an index among them.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn ack_received(
         &self,
         first: u64,
@@ -238,7 +238,7 @@ impl Acker {
         self.shards.at(self.signal.home()).now_ns()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn worker_timer(&self) -> Option<&JobTimer> {
         self.worker_timer.as_deref()
     }
@@ -432,12 +432,12 @@ impl Acker {
         self.closed.store(true, Ordering::Release);
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn refuses_acks(&self) -> bool {
         self.counter.notices().refuses_acks()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn check_acks_apply(&self) {
         if self.refuses_acks() {
             self.warn_of_lost_ack();

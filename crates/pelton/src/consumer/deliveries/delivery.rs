@@ -29,13 +29,13 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn new(held: Held, part: Option<AckSet>) -> Delivery {
         let held = Some(held);
         Delivery { held, part }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn held(&self) -> &Held {
         self.held.as_ref().expect("it has not been consumed")
     }
@@ -46,7 +46,7 @@ impl Delivery {
     }
 
     /// Returns the entry and its unacknowledged messages, without settling anything.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn into_parts(mut self) -> (Held, Option<AckSet>) {
         let held = self.held.take().expect("it has not been consumed");
         let part = self.part.take();
@@ -81,7 +81,7 @@ impl Delivery {
     /// assert_eq!(topic.subscriptions()?[0].backlog_messages, 0);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn ack(self) {
         self.into_parts().0.ack();
     }
@@ -245,7 +245,7 @@ impl Delivery {
 
     /// Borrows the entry.
     #[must_use]
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn entry(&self) -> Entry<'_> {
         self.held().entry(self.part.as_ref().map(AckSet::words))
     }
@@ -348,7 +348,7 @@ impl Delivery {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn acker(&self) -> &Acker {
         self.held().acker()
     }

@@ -43,7 +43,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn after_missing(self, missed: u64) -> Entry<'a> {
         Entry { missed, ..self }
     }
@@ -71,7 +71,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns whether [`Entry::body`] may have messages that [`Entry::messages`] leaves out.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn is_partly_acked(&self) -> bool {
         self.unacked.is_some()
     }
@@ -188,7 +188,7 @@ impl<'a> Entry<'a> {
         self.body
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn meta(&self) -> EntryMeta {
         match self.meta {
             Meta::InBlock(block, slot) => block.meta(slot),

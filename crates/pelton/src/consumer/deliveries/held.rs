@@ -28,12 +28,12 @@ pub(in crate::consumer) struct Held {
 }
 
 impl Held {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn acker(&self) -> &Acker {
         self.loan.value()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn body(&self) -> &[u8] {
         match self.loan.item() {
             Some(block) => block.body(self.slot),
@@ -41,7 +41,7 @@ impl Held {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn batch_messages(&self) -> u32 {
         match self.loan.item() {
             Some(block) => block.messages(self.slot),
@@ -49,7 +49,7 @@ impl Held {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn entry<'a>(&'a self, unacked: Option<&'a [u64]>) -> Entry<'a> {
         let meta = match self.loan.item() {
             Some(block) => Meta::InBlock(block, self.slot),
@@ -89,7 +89,7 @@ impl Held {
 
     /// Acks the entry. It is destructured first so that no call takes the address of `self`, which
     /// would force the whole value out of registers.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn ack(self) {
         let Held {
             loan,
@@ -147,7 +147,7 @@ impl Held {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn converted(&self) -> &Converted {
         let converted = self.converted.as_ref();
         converted.expect("an entry is converted or in a block")

@@ -10,7 +10,7 @@ pub(crate) type Received = Result<ReceivedMessage, RecvError>;
 
 /// Turns the result of a receive into an item, and notes if the receiver has nothing more to give. An error
 /// that lasts would be yielded without end.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn to_item(received: Received, is_over: &mut bool) -> Option<Received> {
     *is_over = received.as_ref().is_err_and(|it| !it.is_passing());
     match received {
@@ -23,7 +23,7 @@ pub(crate) fn to_item(received: Received, is_over: &mut bool) -> Option<Received
 pub(crate) fn iterate(mut receive: impl FnMut() -> Received) -> impl Iterator<Item = Received> {
     let mut is_over = false;
     std::iter::from_fn(
-        #[inline(always)]
+        #[cfg_attr(not(debug_assertions), inline(always))]
         move || match is_over {
             true => None,
             false => to_item(receive(), &mut is_over),

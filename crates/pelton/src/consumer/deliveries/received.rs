@@ -96,7 +96,7 @@ fn ack_in_batch(held: Held, tally: Arc<Tally>, index: u32) {
 
 impl ReceivedMessage {
     /// Wraps an entry of one message.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn single(held: Held) -> ReceivedMessage {
         ReceivedMessage(Some(Unsettled {
             held,
@@ -106,7 +106,7 @@ impl ReceivedMessage {
         }))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn unsettled(&self) -> &Unsettled {
         self.0.as_ref().expect("it has not been consumed")
     }
@@ -131,7 +131,7 @@ impl ReceivedMessage {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn message(&self) -> Message<'_> {
         let Unsettled { held, offset, .. } = self.unsettled();
         Message::first_of(&held.body()[*offset as usize..])
@@ -145,7 +145,7 @@ impl ReceivedMessage {
     /// alignment above 8: copy it with `zerocopy`'s `read_from_bytes`, or build it from
     /// `zerocopy::little_endian` fields.
     #[must_use]
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn payload(&self) -> &[u8] {
         self.message().payload
     }
@@ -225,7 +225,7 @@ impl ReceivedMessage {
 
     /// Returns whether its consumer has closed or the engine has shut down, so that an ack has no effect.
     #[must_use]
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn is_closed(&self) -> bool {
         self.unsettled().held.acker().refuses_acks()
     }
@@ -247,7 +247,7 @@ impl ReceivedMessage {
     /// assert_eq!(consumer.recv_message()?.payload(), b"b");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn ack(mut self) {
         let unsettled = self.0.take();
         // `self` is empty now, so its destructor has nothing to do. Skipping it lets the compiler

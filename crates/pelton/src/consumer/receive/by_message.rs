@@ -76,7 +76,7 @@ impl Consumer {
     #[inline]
     pub fn messages(&mut self) -> impl Iterator<Item = Result<ReceivedMessage, RecvError>> {
         iterate(
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             || self.recv_message(),
         )
     }
@@ -110,7 +110,7 @@ impl Consumer {
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn recv_message(&mut self) -> Result<ReceivedMessage, RecvError> {
         if self.has_single() || self.find_paced_singles() {
             return Ok(ReceivedMessage::single(self.hold_next(1)));

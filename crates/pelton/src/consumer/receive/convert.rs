@@ -36,7 +36,7 @@ enum Ready {
 
 impl Converter {
     /// Returns `true` if native entries can bypass the converter.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn is_idle(&self) -> bool {
         self.ready.is_empty() && !self.decoder.is_waiting()
     }
@@ -78,7 +78,7 @@ impl Converter {
 
     /// Returns `true` if the native entry `later` shows that a chunked message was abandoned. That
     /// failure is then next.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn expire(&mut self, later: &EntryMeta, clock: &Clock) -> bool {
         if self.decoder.is_waiting() {
             self.decoder.expire(later, clock.now_ns());
@@ -137,7 +137,7 @@ impl Consumer {
     }
 
     /// Converts entries of the current run until something is next, or the run ends.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn next_in_run(&mut self) -> Option<Next> {
         loop {
             match self.converter.ready.front() {
@@ -223,7 +223,7 @@ impl Consumer {
     }
 
     /// Removes and returns what [`Next::Failure`] refers to, if that is next.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn take_failure(&mut self) -> Result<(), RecvError> {
         match self.converter.ready.is_empty() {
             true => Ok(()),

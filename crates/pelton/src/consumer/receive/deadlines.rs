@@ -26,7 +26,7 @@ pub(super) struct Deadlines {
 impl Consumer {
     /// Has the receives of the current run, which is new, check deadlines if an entry has one. Returns whether
     /// they do.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn watch_deadlines(&mut self) -> bool {
         let max_lag_ms = self.current.as_ref().and_then(|it| it.max_lag_ms);
         max_lag_ms.is_some_and(|it| self.find_deadline(it))
@@ -56,7 +56,7 @@ impl Consumer {
 
     /// Returns whether the next entry of the current run is certainly before its deadline. It ends the checks if
     /// that run has no deadlines.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_well_in_time(&mut self) -> bool {
         let received = self.handle.granter().received_total();
         let deadlines = (self.screen.deadlines.as_deref_mut()).filter(|it| received < it.end);

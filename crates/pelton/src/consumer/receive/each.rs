@@ -189,7 +189,7 @@ struct Verdicts<'a> {
 }
 
 impl Verdicts<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn call(&mut self, entry: Entry<'_>, handle: &mut impl FnMut(Entry<'_>) -> Verdict) {
         let messages = entry.message_count();
         self.handling = Some(messages);
@@ -198,7 +198,7 @@ impl Verdicts<'_> {
         self.settle(verdict, messages);
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn settle(&mut self, verdict: Verdict, messages: u32) {
         self.uncounted = self.uncounted.wrapping_add(messages);
         if verdict != Verdict::Ack {
@@ -214,7 +214,7 @@ impl Verdicts<'_> {
         self.taken = self.taken.wrapping_add(1);
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn flush(&mut self) {
         let first = std::mem::replace(&mut self.unsent, self.taken);
         if first < self.taken {
@@ -229,7 +229,7 @@ impl Verdicts<'_> {
 }
 
 impl Drop for Verdicts<'_> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if let Some(messages) = self.handling.take() {
             self.settle(Verdict::Nack, messages);

@@ -47,7 +47,7 @@ impl Pacer {
     }
 
     /// Records a run of entries. `is_last` returns whether it was all that the tail had.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn record_run(&mut self, entries: u32, is_last: impl FnOnce() -> bool) {
         self.until_ns = 0;
         if (entries > 1 || self.pauses_left > 0) && is_last() {
@@ -67,7 +67,7 @@ impl Pacer {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn is_due(&self) -> bool {
         self.until_ns != 0
     }

@@ -54,7 +54,7 @@ impl Screen {
     }
 
     /// Records that the application is done with a run that ends before the ordinal `end`.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn pass(&mut self, end: u64) {
         self.passed_end = self.passed_end.max(end);
     }
@@ -68,7 +68,7 @@ impl Screen {
     /// If that is because its entries were dropped, the application may poll so rarely that the
     /// next ones are dropped too before it returns. So it is allowed to receive the whole next
     /// `window`, dropped or not, if it does so [quickly](SPARED_NS_MAX).
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn on_empty_poll(&mut self, window: u32) {
         if self.has_skipped {
             self.spared = window;

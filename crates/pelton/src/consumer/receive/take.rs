@@ -27,13 +27,13 @@ impl Consumer {
         self.next().is_some()
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn take(&mut self) -> Option<Delivery> {
         let next = self.next()?;
         self.take_next(next)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_next(&mut self, next: Next) -> Option<Delivery> {
         match next {
             Next::Run => Some(self.take_from_run()),
@@ -42,7 +42,7 @@ impl Consumer {
     }
 
     /// Removes what [`Next::Run`] refers to.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn take_from_run(&mut self) -> Delivery {
         let run = self.current.as_ref().expect("a run is next");
         let batch_messages = run.block.messages(run.first_slot.wrapping_add(self.taken));
@@ -55,7 +55,7 @@ impl Consumer {
 
     /// Removes the next entry of the current run, and counts `messages` as received. That is fewer
     /// than the entry has if it is partly acked.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hold_next(&mut self, messages: u32) -> Held {
         count_received(&mut self.handle, &mut self.window, messages);
         let run = self.current.as_ref().expect("a run is next");
@@ -87,7 +87,7 @@ impl Consumer {
 
     /// The fast path of `recv_message`. Returns whether [`Consumer::find_singles`] has already
     /// found the next entry to be a single message, and no seek or notice has arrived since.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn has_single(&self) -> bool {
         // The converter and the open batch need no check. They were empty when `singles_end` was
         // set, and the entries before it put nothing into either.
@@ -100,13 +100,13 @@ impl Consumer {
     /// Returns whether the next entry is a single message in the library's format, rather than a
     /// batch. If so, also counts the like entries that follow in the run, so that
     /// [`Consumer::has_single`] can answer for those without looking at them.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn find_singles(&mut self) -> bool {
         self.next() == Some(Next::Run) && self.count_singles()
     }
 
     /// The second half of [`Consumer::find_singles`], once the current run is known to be next.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn count_singles(&mut self) -> bool {
         let is_single = |run: &&Run| run.messages == run.count && run.still.is_none();
         let Some(run) = self.current.as_ref().filter(is_single) else {
@@ -123,19 +123,19 @@ impl Consumer {
     /// Drops the current run if all of its entries are taken, so that its block can be freed even
     /// if the application does not receive again for a long time. Under a lease the run stays: the
     /// lease keeps the block alive anyway, and the next entries reuse the run.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn drop_finished_run(&mut self) {
         if self.is_run_finished() && !self.handle.has_lease() {
             self.drop_run();
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn is_run_finished(&self) -> bool {
         (self.current.as_ref()).is_none_or(|run| self.taken == run.count)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop_run(&mut self) {
         if let Some(run) = &self.current {
             (self.screen).pass(run.first_ordinal.wrapping_add(run.count.into()));
@@ -158,7 +158,7 @@ impl Consumer {
     }
 
     /// Pauses a receive, if the [pacer](super::pacer) asks for that.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn pace(&mut self) {
         if self.is_run_finished() && self.pacer.is_due() {
             self.pacer.pause(&self.waiter);
@@ -166,7 +166,7 @@ impl Consumer {
     }
 
     /// Returns where the next entry is, without removing it, or `None` if there is none yet.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn next(&mut self) -> Option<Next> {
         match self.handle.notices().needs_attention() {
             true => {
@@ -184,7 +184,7 @@ impl Consumer {
     /// Everything else is left to [`Consumer::pop_next`].
     ///
     /// `MAY_SCREEN` is false when the slow path is the caller, so that the two do not recurse.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn next_queued<const MAY_SCREEN: bool>(&mut self) -> Option<Next> {
         // The shortcuts apply only if nothing precedes the current run. A pending seek has revoked
         // it, and the converter may hold an earlier entry or error, or chunks that it has to give
@@ -225,7 +225,7 @@ impl Consumer {
 
     /// Takes the next entries of the shared tail as the current run, and returns whether there were
     /// any. Only the library's producers append to a tail, so these entries need no decoding.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_leased(&mut self) -> bool {
         let Some(entries) = self.handle.take_leased(&mut self.current) else {
             self.drop_finished_run();

@@ -99,7 +99,7 @@ fn beyond_window(asked: u32, outstanding: i64, window: u32) -> Error {
 }
 
 /// Records that the application has received `messages`, and refills the window if that is due.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(in crate::consumer) fn count_received(
     handle: &mut ConsumerHandle<Shards>,
     window: &mut Window,

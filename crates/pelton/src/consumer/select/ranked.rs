@@ -58,7 +58,7 @@ impl RankedPools {
     }
 
     /// Blocks for the next message. The thread must not be one that runs a shard.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn recv(&mut self) -> Received {
         match &mut *self.pools {
             [only] => only.recv_message(),

@@ -200,7 +200,7 @@ impl SharedConsumer {
     ///   unacknowledged on a subscription that would drop it. Later ones can still be received.
     /// - [`RecvError::NewPartition`] if the pool cannot attach to an added partition, which stops it.
     /// - [`RecvError::WouldBlock`] if no message is available and this thread runs a shard.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn recv_message(&mut self) -> Result<ReceivedMessage, RecvError> {
         match self.take_plain() {
             Some(held) => Ok(ReceivedMessage::single(held)),
@@ -247,7 +247,7 @@ impl SharedConsumer {
     ///
     /// # Errors
     /// Same as [`SharedConsumer::recv_message`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn recv(&mut self) -> Result<Delivery, RecvError> {
         match self.take_plain() {
             Some(held) => Ok(Delivery::new(held, None)),

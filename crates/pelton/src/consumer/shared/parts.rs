@@ -31,7 +31,7 @@ pub(crate) struct Part {
 
 impl Part {
     /// Notifies the shard of a take that it watches. Returns whether the take was won.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn report(&self, outcome: TakeOutcome, id: ConsumerId) -> bool {
         if outcome == TakeOutcome::Watched {
             self.shard().granted(id.slot);

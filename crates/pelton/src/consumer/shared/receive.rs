@@ -20,7 +20,7 @@ type Take<T> = fn(&mut SharedConsumer) -> Option<Result<T, RecvError>>;
 
 impl SharedConsumer {
     /// The fast path of a receive: the next single message of the offer that the last one came from.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn take_plain(&mut self) -> Option<Held> {
         match &mut self.takers[..] {
             [only]
@@ -137,7 +137,7 @@ impl SharedConsumer {
     }
 
     /// Tries one partition, and counts it in `ended` if it is at its end.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_from(
         &mut self,
         index: usize,
@@ -209,7 +209,7 @@ impl SharedConsumer {
     }
 
     /// Returns the next message of the batch that this clone is in the middle of, or ends that batch.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn take_from_batch(&mut self) -> Option<ReceivedMessage> {
         let batch = self.batch.as_mut()?;
         // In a keyed pool, the rest of the batch must not overtake a message that will be retried.

@@ -65,7 +65,7 @@ impl Taker {
     }
 
     /// Takes a single message from the offer of the last take, if that needs no further checks.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn take_plain(&mut self, seat: &WorkerSeat) -> Option<Held> {
         match self.is_plain {
             _ if self.part.signal.closed().is_some() => None,
@@ -132,7 +132,7 @@ impl Taker {
         None
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn take_held(&mut self, seat: &WorkerSeat) -> Option<Held> {
         let (port, offered, acker) = (&*self.part.port, self.offer.as_ref()?, self.acker.as_mut()?);
         let offer = &offered.value;
@@ -389,7 +389,7 @@ fn sample(
 }
 
 /// Returns whether the shard is short of memory, and wants the entries of an offer copied out of their block.
-#[inline(always)]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn is_copied(offer: &Offer, acker: &Acker) -> bool {
     let before = (offer.first_number).wrapping_sub(offer.messages_each.into());
     acker.counter().notices().wants_copy(before)

@@ -64,7 +64,7 @@ impl HandlerDelivery<'_> {
     ///
     /// # Errors
     /// Same as [`HandlerDelivery::forward`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), Error> {
         if self.relay.get().is_none()
             && let Some(relay) = self.outbox.borrow_mut().plan_relay(to, &self.entry)
@@ -82,7 +82,7 @@ impl HandlerDelivery<'_> {
 
     /// Borrows the outbox in order to add an output. If an earlier `forward_entry` has only noted a
     /// [`Relay`], that is copied to the outbox first, so that the outputs stay in order.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn outbox(&self) -> RefMut<'_, Outbox<Input>> {
         let mut outbox = self.outbox.borrow_mut();
         if let Some(relay) = self.relay.take() {
@@ -196,7 +196,7 @@ struct Adapter<F> {
 const UNTIL_RESTART: Called = Called::Postponed(u64::MAX);
 
 impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn call(&mut self, delivery: &ShardDelivery<'_>) -> Called {
         // During a shutdown, the shard still passes on the entries that it drains. A handler that
         // has forwarded before would probably do so again, so it is not called. Any other is, and
@@ -242,7 +242,7 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
     /// Calls the closure for an entry in the library's format, which it reads in place.
     /// `earlier_missed` counts missed messages that were reported with entries that the closure did
     /// not see.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn call_native(&mut self, delivery: &ShardDelivery<'_>, earlier_missed: u64) -> Called {
         let (block, slot) = delivery.place();
         let (redeliveries, unacked) = (delivery.redelivery_count(), delivery.still());
@@ -307,7 +307,7 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
     /// [`Adapter::commit`] can deal with any outputs. This function avoids it in the two common
     /// cases: no output at all, and one output that the destination's shared tail takes at once.
     /// Such an output is stored when the append returns, so the entry can be acked immediately.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn run(&mut self, entry: Entry<'_>, chunks: &[Position], from: &ShardDelivery<'_>) -> Called {
         let delivery = HandlerDelivery {
             entry,

@@ -87,7 +87,7 @@ struct Staged {
 }
 
 impl Staged {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn output<'a>(&'a self, bodies: &'a [u8], id: Option<OutputId>) -> Output<'a> {
         Output {
             body: &bodies[self.body.clone()],
@@ -220,21 +220,21 @@ impl<T> Outbox<T> {
     /// Returns a [`Relay`] if `entry` can be forwarded without staging it: it is the first output
     /// of its input, is whole and within the size limit, and the destination is already in
     /// `outlets`. Otherwise the caller uses [`Outbox::stage_entry`], which also reports errors.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn plan_relay(&self, to: &Forwarder, entry: &Entry<'_>) -> Option<Relay> {
         let fits = entry.body().len() <= to.destination.topic.entry_limit.bytes;
         let is_valid = fits && !entry.is_partly_acked() && !self.has_staged();
         (is_valid && self.is_hint_valid(to)).then_some(Relay(to.index_hint))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn stage_relay(&mut self, Relay(to): Relay, entry: &Entry<'_>) {
         let start = self.bodies.len();
         self.bodies.extend_from_slice(entry.body());
         self.push(to, start, entry.batch_messages(), entry.stored_hash());
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn check(&self, to: &Forwarder, bytes: usize, is_key_valid: bool) -> Result<(), Error> {
         let max = to.destination.topic.entry_limit.bytes;
         if bytes > max || !is_key_valid {
@@ -249,13 +249,13 @@ impl<T> Outbox<T> {
     /// A forwarder remembers its index in `outlets`, which saves a search for each output. The
     /// index can be out of date, because `advance` clears the list and another outbox may use the
     /// same forwarder.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn is_hint_valid(&self, to: &Forwarder) -> bool {
         let is_it = |outlet: &Outlet| Arc::ptr_eq(&outlet.destination, &to.destination);
         self.outlets.get(to.index_hint).is_some_and(is_it)
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn outlet_of(&mut self, to: &mut Forwarder) -> usize {
         if !self.is_hint_valid(to) {
             to.index_hint = self.find_outlet(&to.destination);
@@ -263,7 +263,7 @@ impl<T> Outbox<T> {
         to.index_hint
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn push(&mut self, to: usize, start: usize, messages: u32, key_hash: u32) {
         self.staged.push(Staged {
             to,
@@ -285,7 +285,7 @@ impl<T> Outbox<T> {
         })
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn has_staged(&self) -> bool {
         !self.staged.is_empty()
     }
@@ -298,7 +298,7 @@ impl<T> Outbox<T> {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn clear(&mut self) {
         self.sent = 0;
         self.staged.clear();
@@ -316,7 +316,7 @@ impl<T> Outbox<T> {
     /// A shortcut for [`Outbox::commit`]: if there is exactly one staged output, tries to append it
     /// to the destination's shared tail, without waking readers. Returns whether it is stored.
     /// After `false`, nothing has changed.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn commit_to_tail(&mut self) -> bool {
         let ([staged], true) = (&self.staged[..], self.has_shortcuts) else {
             return false;
@@ -329,7 +329,7 @@ impl<T> Outbox<T> {
     }
 
     /// Like [`Outbox::commit_to_tail`], for an output that was not staged.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn relay_to_tail(&mut self, Relay(to): Relay, entry: &Entry<'_>) -> bool {
         let output = Output {
             body: entry.body(),
@@ -347,7 +347,7 @@ impl<T> Outbox<T> {
     /// forwarders' producers, so other stages cannot use them, and the destinations' shards have
     /// not been notified of queued outputs. Parked readers of a shared tail are not woken either,
     /// unless `wakes` is set.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::consumer) fn commit(
         &mut self,
         position: Position,
@@ -382,7 +382,7 @@ impl<T> Outbox<T> {
     ///
     /// A full destination wakes `waker` when it may have room. With `wakes`, the readers of a
     /// shared tail are woken after each output, rather than when the outlet is released.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn send(&mut self, waker: Option<&Waker>, wakes: bool) -> Sent {
         while let Some(staged) = self.staged.get(self.sent) {
             let outlet = &mut self.outlets[staged.to];

@@ -101,7 +101,7 @@ impl Local {
         }
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn route(&mut self, message: &Message<'_>) -> usize {
         match (self.queues.len(), message.key.or(message.id)) {
             (1, _) => 0,
@@ -135,7 +135,7 @@ impl Sender {
     }
 
     /// Returns the sender whose queues take a message that is sent now, on this thread.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn for_caller(&self) -> &Sender {
         match job_sends::is_in_job() {
             true => self.for_job(),
@@ -179,7 +179,7 @@ impl Sender {
 
     /// The part of [`Sender::store`] that does not wait for the receipt, for simulations.
     #[doc(hidden)]
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn send_and_write(&self, message: impl AsMessage) -> Result<Receipt, SendError> {
         self.send_with(message.as_message(), Queue::append_and_write)
     }
@@ -207,17 +207,17 @@ impl Sender {
     /// Fails like [`Producer::send`](crate::Producer::send), if the message has a
     /// [sequence id](Message::sequence), or if this thread's queue cannot be opened. The message is then not
     /// queued. Later failures are reported by the [`Receipt`] and by [`Sender::flush`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn send(&self, message: impl AsMessage) -> Result<Receipt, SendError> {
         self.send_with(
             message.as_message(),
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             |queue, message| queue.append(message),
         )
     }
 
     /// Tries `append`, and then the queue.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn send_with(
         &self,
         message: Message<'_>,
@@ -225,7 +225,7 @@ impl Sender {
     ) -> Result<Receipt, SendError> {
         let this = self.for_caller();
         this.with_local(
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             |local| {
                 let index = local.route(&message);
                 let queue = &mut local.queues[index];
@@ -304,7 +304,7 @@ impl Sender {
         .await
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn with_local<T>(
         &self,
         send: impl FnOnce(&mut Local) -> Result<T, SendError>,
@@ -315,7 +315,7 @@ impl Sender {
         };
         self.0.threads.with(
             create,
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             |local| match local.try_borrow_mut() {
                 Ok(mut local) => send(&mut local),
                 Err(_) => Err(self.nested_error()),

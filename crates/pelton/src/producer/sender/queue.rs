@@ -74,7 +74,7 @@ struct Open {
 }
 
 impl Open {
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn record(&mut self, receipt: Receipt) -> Receipt {
         if let Some(place) = receipt.place() {
             self.recorder.record(place, self.producer.handle.sent());
@@ -101,7 +101,7 @@ pub(super) struct Queue {
 
 impl Queue {
     /// The fast path of a send. Returns `None` if it does not apply, or the message is invalid.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
         let producer = &mut self.open.as_mut()?.producer;
         producer.check_message(message).ok()?;

@@ -1,24 +1,21 @@
-//! Records the dispatches of threaded engines in real time.
+//! Records the dispatches of a simulated engine, which unlike the harness can have several shards.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use pelton::threading::Clock;
-use pelton::{HandlerGuard, InitialPosition, Message, Topic, Verdict};
+use pelton::policy::DispatchRate;
+use pelton::{
+    Driver, Durability, Engine, HandlerGuard, InitialPosition, Message, Policy, Topic, Verdict,
+};
 
 use crate::error::LoadError;
 use crate::flow::dispatches::Dispatch;
 use crate::flow::legacy::Entry;
 
-const SECOND: u64 = 1_000_000_000;
-/// Length of the measurement after the initial burst.
-const MEASURED_NS: u64 = 10 * SECOND;
-/// The run fails after this long without a message.
-const STALL: Duration = Duration::from_secs(5);
-
-/// Collects timestamped message counts per subscription.
+/// An engine, and the timestamped message counts of its subscriptions.
 pub(super) struct Collector {
-    clock: Clock,
+    driver: Driver,
+    engine: Engine,
     start_ns: u64,
     sender: Sender<(usize, Dispatch)>,
     receiver: Receiver<(usize, Dispatch)>,
@@ -26,72 +23,84 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    pub(super) fn new() -> Collector {
+    pub(super) fn open(shards: usize, rate: DispatchRate) -> Result<Collector, LoadError> {
+        let opened = Engine::simulated(1).open_with_shards(shards);
+        let (engine, driver) = opened.map_err(LoadError::engine)?;
         let (sender, receiver) = channel();
-        let clock = Clock::new();
-        Collector {
-            start_ns: clock.now_ns(),
-            clock,
+        let mut collector = Collector {
+            start_ns: engine.clock().now_ns(),
+            driver,
+            engine,
             sender,
             receiver,
             guards: Vec::new(),
-        }
+        };
+        collector.wait(collector.engine.begin_set_dispatch_rate(rate))?;
+        Ok(collector)
+    }
+
+    fn wait<T, E: std::fmt::Display>(
+        &mut self,
+        future: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, LoadError> {
+        self.driver.run_until(future).map_err(LoadError::engine)
+    }
+
+    /// Opens an in-memory topic with `policy`.
+    pub(super) fn topic(&mut self, name: &str, policy: &Policy) -> Result<Topic, LoadError> {
+        let opening = self.engine.topic(name).durability(Durability::Memory);
+        let topic = self.wait(opening.begin())?;
+        self.wait(topic.update_policy_async(|it| it.clone_from(policy)))?;
+        Ok(topic)
     }
 
     /// Attaches the next subscription.
     pub(super) fn subscribe(&mut self, topic: &Topic, name: &str) -> Result<(), LoadError> {
-        let subscription = self.guards.len();
+        let (subscription, start_ns) = (self.guards.len(), self.start_ns);
         let sender = self.sender.clone();
-        let clock = self.clock.clone();
+        let clock = self.engine.clock().clone();
         let subscribe = topic.subscribe(name).initial(InitialPosition::Earliest);
-        let guard = subscribe.handler(move |entry| {
+        let guard = self.wait(subscribe.begin_handler(move |entry| {
             let amount = u64::from(entry.message_count());
-            let at_ns = clock.now_ns();
+            let at_ns = clock.now_ns() - start_ns;
             // The receiver is dropped when the scene ends.
             let _ = sender.send((subscription, Dispatch { at_ns, amount }));
             Verdict::Ack
-        });
-        self.guards.push(guard.map_err(LoadError::engine)?);
+        }))?;
+        self.guards.push(guard);
         Ok(())
     }
 
-    /// Collects for one second of warm-up and ten of measurement.
-    pub(super) fn collect(self) -> Result<Collected, LoadError> {
-        let from_ns = self.clock.now_ns() - self.start_ns + SECOND;
-        let to_ns = from_ns + MEASURED_NS;
+    /// Publishes `count` copies of `entry`.
+    pub(super) fn publish(
+        &mut self,
+        topic: &Topic,
+        entry: Entry,
+        count: u64,
+    ) -> Result<(), LoadError> {
+        let mut producer = self.wait(topic.producer().queue(count as usize).begin())?;
+        let payload = vec![0; (entry.bytes / entry.messages) as usize];
+        for _ in 0..count {
+            let messages = (0..entry.messages).map(|_| Message::new(&payload));
+            producer.send_batch(messages).map_err(LoadError::engine)?;
+        }
+        self.wait(producer.flush_async())
+    }
+
+    /// Returns the mean size of the entries that a topic has stored.
+    pub(super) fn entry_bytes(&mut self, name: &str) -> Result<u64, LoadError> {
+        let metrics = self.wait(self.engine.begin_metrics())?;
+        let topic = metrics.topic(name).cloned().unwrap_or_default();
+        Ok(topic.bytes / topic.entries.max(1))
+    }
+
+    /// Runs the engine for `time_ns`, and returns the dispatches of each subscription since its start.
+    pub(super) fn collect(mut self, time_ns: u64) -> Vec<Vec<Dispatch>> {
+        self.driver.run_for(Duration::from_nanos(time_ns));
         let mut by_subscription = vec![Vec::new(); self.guards.len()];
-        loop {
-            let collected = self.receiver.recv_timeout(STALL);
-            let stalled = |_| LoadError::Engine(format!("nothing was sent for {STALL:?}"));
-            let (subscription, mut dispatched) = collected.map_err(stalled)?;
-            dispatched.at_ns -= self.start_ns;
-            if dispatched.at_ns >= to_ns {
-                break;
-            }
+        for (subscription, dispatched) in self.receiver.try_iter() {
             by_subscription[subscription].push(dispatched);
         }
-        Ok(Collected {
-            by_subscription,
-            from_ns,
-            to_ns,
-        })
+        by_subscription
     }
-}
-
-/// The dispatches of each subscription and the measurement interval.
-pub(super) struct Collected {
-    pub(super) by_subscription: Vec<Vec<Dispatch>>,
-    pub(super) from_ns: u64,
-    pub(super) to_ns: u64,
-}
-
-/// Publishes `count` copies of `entry`.
-pub(super) fn publish(topic: &Topic, entry: Entry, count: u64) -> Result<(), LoadError> {
-    let mut producer = topic.producer().open().map_err(LoadError::engine)?;
-    let payload = vec![0; (entry.bytes / entry.messages) as usize];
-    for _ in 0..count {
-        let messages = (0..entry.messages).map(|_| Message::new(&payload));
-        producer.send_batch(messages).map_err(LoadError::engine)?;
-    }
-    producer.flush().map_err(LoadError::engine)
 }

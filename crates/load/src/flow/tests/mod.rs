@@ -7,8 +7,8 @@ mod leases;
 mod limits;
 mod permits;
 mod pools;
-mod real_time;
 mod refunds;
+mod sustained;
 mod wake;
 
 use super::Figure;
@@ -17,15 +17,11 @@ use crate::error::LoadError;
 
 const DOCS: &str = include_str!("README.md");
 
-fn assert_hold(figures: &[Figure]) {
-    assert!(!figures.is_empty());
-    assert!(figures.iter().all(Figure::holds), "{figures:#?}");
-}
-
 /// A scene with a simulated clock gives the same figures on every run and machine.
 fn check(scene: &str, figures: Result<Vec<Figure>, LoadError>) {
     let figures = figures.unwrap();
-    assert_hold(&figures);
+    assert!(!figures.is_empty());
+    assert!(figures.iter().all(Figure::holds), "{figures:#?}");
     for (index, figure) in figures.iter().enumerate() {
         let cells = row(if index == 0 { scene } else { "" }, figure);
         let line = format!("| {} |", cells.join(" | "));
@@ -106,13 +102,11 @@ fn key_rates() {
 }
 
 #[test]
-#[ignore = "measures for 12 s, and needs a quiet host"]
-fn rates_in_real_time() {
-    assert_hold(&real_time::bytes().unwrap());
+fn rates() {
+    check("rates", sustained::bytes());
 }
 
 #[test]
-#[ignore = "measures for 12 s, and needs a quiet host"]
-fn scopes_in_real_time() {
-    assert_hold(&real_time::scopes().unwrap());
+fn scopes() {
+    check("scopes", sustained::scopes());
 }

@@ -1,38 +1,30 @@
-//! Measures sustained rate limits on threaded engines in real time.
+//! Measures sustained rate limits over ten seconds, after their initial burst.
 //!
 //! In `scopes`, a different scope has the lowest limit in each of three engines.
 
 use pelton::policy::DispatchRate;
-use pelton::{Durability, Engine, Policy, Topic};
+use pelton::{Policy, Topic};
 
-use super::collector::{Collector, publish};
+use super::collector::Collector;
 use crate::error::LoadError;
 use crate::flow::dispatches::{Dispatch, excess, merged, per_second};
 use crate::flow::figure::{Expected, Figure};
 use crate::flow::legacy::{Entry, Reader};
 use crate::flow::legacy_limit::{Limit, Unit, simulate};
+use crate::flow::limits::{SECOND, topic_limit};
 
-const SECOND: u64 = 1_000_000_000;
-/// The legacy model's measurement interval, matching the engine's.
+/// The start and the end of the measurement.
 const FROM_NS: u64 = SECOND;
 const TO_NS: u64 = 11 * SECOND;
 
-/// Computes a statistic from per-subscription dispatches and a time interval.
-type Measure = fn(&[Vec<Dispatch>], u64, u64) -> f64;
+/// The shards of each engine in [`scopes`].
+const SHARDS: usize = 2;
 
-/// Opens an in-memory topic with `policy`.
-fn open(engine: &Engine, name: &str, policy: &Policy) -> Result<Topic, LoadError> {
-    let topic = engine.topic(name).durability(Durability::Memory);
-    let topic = topic.open().map_err(LoadError::engine)?;
-    topic
-        .update_policy(|it| it.clone_from(policy))
-        .map_err(LoadError::engine)?;
-    Ok(topic)
-}
+/// Computes a statistic from per-subscription dispatches.
+type Measure = fn(&[Vec<Dispatch>]) -> f64;
 
 /// Measures an engine limit over 10 partitions and, on a second engine, a topic limit.
 pub(super) fn bytes() -> Result<Vec<Figure>, LoadError> {
-    const PARTITIONS: usize = 10;
     const ENGINE_LIMIT: u64 = 1_000_000;
     const TOPIC_LIMIT: u64 = 100_000;
     let entry = Entry {
@@ -40,49 +32,42 @@ pub(super) fn bytes() -> Result<Vec<Figure>, LoadError> {
         bytes: 5_000,
     };
     let rate = |per_s: u64| DispatchRate::bytes_per_second(per_s.cast_signed());
-    let engines = [rate(ENGINE_LIMIT), DispatchRate::default()]
-        .map(|rate| Engine::in_memory().dispatch_rate(rate).open());
-    let [limited, free] = engines.map(|engine| engine.map_err(LoadError::engine));
-    let limited = limited?;
-    let free = free?;
-    let mut topics = Vec::new();
-    for number in 0..PARTITIONS {
-        let name = format!("t-partition-{number}");
-        topics.push(open(&limited, &name, &Policy::default())?);
-    }
-    let mut policy = Policy::default();
-    policy.dispatch_rate = rate(TOPIC_LIMIT);
-    topics.push(open(&free, "t", &policy)?);
-    let mut collector = Collector::new();
     // Each topic gets 100 KB/s, so 15 s of data covers the burst and the measurement.
     let count = 15 * TOPIC_LIMIT / entry.bytes;
-    for topic in &topics {
-        collector.subscribe(topic, "all")?;
-        publish(topic, entry, count)?;
-    }
-    let stats = free.metrics().map_err(LoadError::engine)?;
-    let topic = stats.topic("t").cloned().unwrap_or_default();
-    let entry_bytes = topic.bytes / topic.entries.max(1);
-    let mut collected = collector.collect()?;
-    for dispatched in collected.by_subscription.iter_mut().flatten() {
-        dispatched.amount *= entry_bytes;
-    }
     let backlog = vec![entry; count as usize];
-    let figure = |limit: &str, per_s: u64, dispatched: &[Vec<Dispatch>]| {
+    let figure = |limit: &str, per_s: u64, engine_rate, policy: &Policy| {
+        let mut collector = Collector::open(1, engine_rate)?;
+        for number in 0..per_s / TOPIC_LIMIT {
+            let topic = collector.topic(&format!("t-partition-{number}"), policy)?;
+            collector.subscribe(&topic, "all")?;
+            collector.publish(&topic, entry, count)?;
+        }
+        let entry_bytes = collector.entry_bytes("t-partition-0")?;
+        let dispatched = collector.collect(TO_NS);
         let mut readers = vec![Reader::unlimited(&backlog); dispatched.len()];
         let mut old = Limit::new(Unit::Bytes, per_s);
         let old = merged(&simulate(&mut readers, &mut old, TO_NS));
-        Figure::new(
+        Ok::<_, LoadError>(Figure::new(
             format!("bytes/s over 10 s: {limit}"),
             Expected::within(1.0, per_s as f64),
-            per_second(&merged(dispatched), collected.from_ns, collected.to_ns).round(),
+            (per_second(&merged(&dispatched), FROM_NS, TO_NS) * entry_bytes as f64).round(),
             per_second(&old, FROM_NS, TO_NS),
-        )
+        ))
     };
-    let (ten, one) = collected.by_subscription.split_at(PARTITIONS);
+    let (free, limited) = (Policy::default(), topic_limit(rate(TOPIC_LIMIT)));
     Ok(vec![
-        figure("1 MB/s over 10 partitions", ENGINE_LIMIT, ten),
-        figure("100 KB/s on one topic", TOPIC_LIMIT, one),
+        figure(
+            "1 MB/s over 10 partitions",
+            ENGINE_LIMIT,
+            rate(ENGINE_LIMIT),
+            &free,
+        )?,
+        figure(
+            "100 KB/s on one topic",
+            TOPIC_LIMIT,
+            DispatchRate::default(),
+            &limited,
+        )?,
     ])
 }
 
@@ -95,7 +80,6 @@ struct Scopes {
 
 /// Measures simultaneous limits at all scopes on two shards.
 pub(super) fn scopes() -> Result<Vec<Figure>, LoadError> {
-    const SHARDS: usize = 2;
     const PER_TOPIC: usize = 10;
     const PER_S: u64 = 5_000;
     const SHARE: u64 = PER_S / (SHARDS * PER_TOPIC) as u64;
@@ -124,25 +108,20 @@ pub(super) fn scopes() -> Result<Vec<Figure>, LoadError> {
     ];
     let rate = |per_s: u64| DispatchRate::messages_per_second(per_s.cast_signed());
     let count = 15 * SHARE / entry.messages + 4 * SHARE;
-    let mut collector = Collector::new();
-    let mut engines = Vec::new();
+    let mut dispatched = Vec::new();
     for limits in &lowest {
-        let engine = Engine::in_memory()
-            .shards(SHARDS)
-            .dispatch_rate(rate(limits.engine));
-        let engine = engine.open().map_err(LoadError::engine)?;
+        let mut collector = Collector::open(SHARDS, rate(limits.engine))?;
         let mut policy = Policy::default();
         policy.dispatch_rate = rate(limits.topic);
         policy.subscription_dispatch_rate = rate(limits.subscription);
-        for topic in one_per_shard(&engine, &policy)? {
+        for topic in one_per_shard(&mut collector, &policy)? {
             for number in 0..PER_TOPIC {
                 collector.subscribe(&topic, &format!("s{number}"))?;
             }
-            publish(&topic, entry, count)?;
+            collector.publish(&topic, entry, count)?;
         }
-        engines.push(engine);
+        dispatched.extend(collector.collect(TO_NS));
     }
-    let collected = collector.collect()?;
     let backlog = vec![entry; count as usize];
     // The number of subscriptions that share the binding limit in each case.
     let sharing = [SHARDS * PER_TOPIC, PER_TOPIC, 1];
@@ -156,29 +135,22 @@ pub(super) fn scopes() -> Result<Vec<Figure>, LoadError> {
     });
     let old: Vec<Vec<Dispatch>> = old.collect();
     let figure = |what: &str, expected: Expected, measure: Measure| {
-        let of = |all: &[Vec<Dispatch>], from_ns, to_ns| -> Vec<f64> {
-            let cases = all.chunks(SHARDS * PER_TOPIC);
-            cases.map(|case| measure(case, from_ns, to_ns)).collect()
-        };
-        let pelton = of(
-            &collected.by_subscription,
-            collected.from_ns,
-            collected.to_ns,
-        );
-        Figure::new(what, expected, pelton, of(&old, FROM_NS, TO_NS))
+        let of =
+            |all: &[Vec<Dispatch>]| Vec::from_iter(all.chunks(SHARDS * PER_TOPIC).map(measure));
+        Figure::new(what, expected, of(&dispatched), of(&old))
     };
     let most = PER_S + SHARDS as u64 * (LEASE + entry.messages);
     Ok(vec![
         figure(
             "messages/s of 20 subscriptions, lowest limit: engine / topics / subscriptions",
             Expected::within(1.0, PER_S as f64),
-            |case, from_ns, to_ns| per_second(&merged(case), from_ns, to_ns),
+            |case| per_second(&merged(case), FROM_NS, TO_NS),
         ),
         figure(
             "largest share beside the smallest",
             Expected::Between(1.0, 1.05),
-            |case, from_ns, to_ns| {
-                let shares = case.iter().map(|one| per_second(one, from_ns, to_ns));
+            |case| {
+                let shares = case.iter().map(|one| per_second(one, FROM_NS, TO_NS));
                 let (least, most) = shares.fold((f64::MAX, 0.0_f64), |(least, most), share| {
                     (least.min(share), most.max(share))
                 });
@@ -188,19 +160,19 @@ pub(super) fn scopes() -> Result<Vec<Figure>, LoadError> {
         figure(
             "messages beyond rate x window, in the worst one (burst + leases + entries)",
             Expected::AtMost(most as f64),
-            |case, _, _| excess(&merged(case), PER_S).round(),
+            |case| excess(&merged(case), PER_S).round(),
         ),
     ])
 }
 
 /// Opens one topic on each shard.
-fn one_per_shard(engine: &Engine, policy: &Policy) -> Result<Vec<Topic>, LoadError> {
+fn one_per_shard(collector: &mut Collector, policy: &Policy) -> Result<Vec<Topic>, LoadError> {
     let mut topics: Vec<Topic> = Vec::new();
     for number in 0.. {
-        if topics.len() == engine.shards() {
+        if topics.len() == SHARDS {
             break;
         }
-        let topic = open(engine, &format!("t{number}"), policy)?;
+        let topic = collector.topic(&format!("t{number}"), policy)?;
         if topics.iter().all(|other| other.shard() != topic.shard()) {
             topics.push(topic);
         }

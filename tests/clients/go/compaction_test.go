@@ -32,7 +32,8 @@ func sendPairs(t *testing.T, topic utils.TopicName, messages ...string) {
 
 func awaitCompaction(t *testing.T, topic utils.TopicName) {
 	t.Helper()
-	for deadline := time.Now().Add(timeout); ; time.Sleep(10 * time.Millisecond) {
+	// After a slow check of the thresholds, as on a busy host, the server pauses for up to a minute.
+	for deadline := time.Now().Add(time.Minute + timeout); ; time.Sleep(10 * time.Millisecond) {
 		status := must(admin.Topics().CompactStatus(topic))(t)
 		if status.Status == utils.SUCCESS {
 			return

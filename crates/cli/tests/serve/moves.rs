@@ -305,6 +305,13 @@ fn a_topic_is_listed_and_counted_while_it_is_between_two_shards() {
 #[test]
 fn the_balancer_moves_a_topic_off_a_busy_shard_and_redirects_its_producer() {
     let server = Server::start(&["--shards", "2"]);
+    // Nobody reads the flood, so a fast host would fill the topics before the balancer acts.
+    let retention = r#"{"retentionTimeInMinutes":-1,"retentionSizeInMB":1}"#;
+    server.update(
+        "POST",
+        "/admin/v2/namespaces/public/default/retention",
+        retention,
+    );
     let mut client = Client::connected(&server);
     let names = (0..).map(|id| format!("t{id}"));
     let here = names.filter(|name| server.owner_of(name) == server.address);
@@ -320,6 +327,7 @@ fn the_balancer_moves_a_topic_off_a_busy_shard_and_redirects_its_producer() {
     let began = Instant::now();
     let to = client.expect("the close", |command| {
         assert!(began.elapsed() < 2 * TIMEOUT, "nothing moves");
+        assert!(!matches!(command, Command::SendError(_)), "{command:?}");
         redirect_of(command)
     });
     assert!(!to.is_empty() && to != server.address, "{to}");

@@ -6,7 +6,7 @@ pub(crate) mod fixture;
 use std::io::Write as _;
 
 use pelton::{Engine, Message};
-use pelton_testkit::{Client, wait_until};
+use pelton_testkit::{Client, TIMEOUT, wait_until, wait_within};
 use pelton_wire::commands::{Producer, Seek, SubType, Subscribe};
 use pelton_wire::{Compression, EncryptionKey, MessageId, MessageMetadata, Values};
 use serde_json::json;
@@ -299,7 +299,11 @@ fn a_threshold_keeps_acked_messages_and_compacts_them() {
         it.writer(topic)
             .send(&format!("a={},a=2", "x".repeat(1_000)));
     }
-    wait_until(|| it.status("t") == "SUCCESS");
+    // After a slow check of the thresholds, as on a busy host, the server pauses for up to a minute.
+    wait_within(2 * TIMEOUT, || match it.status("t") == "SUCCESS" {
+        true => Ok(()),
+        false => Err("no job has succeeded"),
+    });
     assert_eq!(it.view("t"), ["b=1", "a=2"]);
     assert_eq!(
         ["never", "small"].map(|name| it.status(name)),

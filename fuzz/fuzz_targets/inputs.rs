@@ -1,5 +1,8 @@
 //! Generated and regression inputs for `cargo test`.
 
+#[path = "../../tests/volume.rs"]
+mod volume;
+
 use std::path::Path;
 
 use pelton_storage::fake::Rng;
@@ -18,8 +21,9 @@ pub(crate) fn findings(target: &str, mut check: impl FnMut(&[u8])) {
 }
 
 /// Runs `check` on `count` seeded inputs of up to `bytes_max` bytes, printing the index on failure.
+/// The quick volume takes a tenth of them.
 pub(crate) fn each(count: u64, bytes_max: usize, mut check: impl FnMut(&[u8])) {
-    for number in 0..count {
+    for number in 0..volume::volume(count / 10, count) {
         let replay = Replay(format!("input {number} of inputs::each"));
         check(&input(number, bytes_max));
         std::mem::forget(replay);

@@ -7,7 +7,7 @@
 //!
 //! Environment variables:
 //!
-//! - `CRASH_RUNS`: number of kills (default 10; use 200 for a long run).
+//! - `CRASH_RUNS`: number of kills (default 5, or 10 at the full volume; use 200 for a long run).
 //! - `POWER_CUTS`: number of power cuts, which need root (default 2; use 20 for a long run).
 //! - `CRASH_SEED`: random seed.
 //! - `PELTON_DISK`: disk driver.
@@ -45,6 +45,8 @@ mod spools;
 mod steps;
 mod storing;
 mod upgrade;
+#[path = "../volume.rs"]
+mod volume;
 
 #[cfg(test)]
 mod tests {
@@ -57,6 +59,10 @@ mod tests {
             .ok()
             .and_then(|text| text.parse().ok())
             .unwrap_or(default)
+    }
+
+    fn kills() -> u64 {
+        number("CRASH_RUNS", crate::volume::volume(5, 10))
     }
 
     pub(crate) fn lives(home: Storage, workload: Workload, runs: u64) {
@@ -76,7 +82,7 @@ mod tests {
     fn kill(workload: Workload) {
         // The system's temporary directory may be a tmpfs.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        lives(Storage::Directory(dir), workload, number("CRASH_RUNS", 10));
+        lives(Storage::Directory(dir), workload, kills());
     }
 
     fn cut_power(workloads: &[Workload]) {
@@ -126,7 +132,7 @@ mod tests {
     fn nothing_promised_is_lost_when_the_process_is_killed_with_a_mapped_tail() {
         for workload in [Workload::Mapped, Workload::MappedMoving] {
             if let Some(dir) = crate::mappable::mappable_dir() {
-                lives(Storage::Directory(dir), workload, number("CRASH_RUNS", 10));
+                lives(Storage::Directory(dir), workload, kills());
             }
         }
     }

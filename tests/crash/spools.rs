@@ -21,6 +21,7 @@ use crate::ptrace::{BEFORE, is_child, trace};
 use crate::snapshot::Stats;
 use crate::spooling::{HELD_STORES, only_in_spools, spool_files, spooled, until_spooled};
 use crate::steps::{Snapshot, changed_by};
+use crate::volume::volume;
 
 const DURABLE: [Durability; 2] = [Durability::Written, Durability::Synced];
 
@@ -185,7 +186,7 @@ fn a_kill_at_any_step_of_a_spool_or_its_replay_loses_nothing() {
             snapshot.read(&root, Path::new(""), earlier);
             steps.push((snapshot, receipts, step));
         });
-        for (snapshot, receipts, step) in steps {
+        for (snapshot, receipts, step) in steps.into_iter().step_by(volume(3, 1)) {
             let killed = tempfile::tempdir().expect("a directory");
             snapshot.write(killed.path());
             check(killed.path(), durability, receipts, &step);

@@ -20,6 +20,7 @@ use pelton::{Builder, Durability, Engine, InitialPosition};
 use crate::faults::DEADLINE;
 use crate::first_message::FirstMessage;
 use crate::ptrace::{BEFORE, Stop, is_child, trace};
+use crate::volume::volume;
 
 /// The child's folder, with its data directory and a file that has a byte for each receipt.
 const ROOT: &str = "PELTON_STEPS_ROOT";
@@ -201,7 +202,7 @@ fn kill_at_every_step(test: &str, is_mapped: bool, expected: &[&str]) {
         assert!(kinds.contains(kind), "no step had {kind}: {kinds:?}");
     }
     // Checking them while the child waits would make its move time out.
-    for (step, snapshot) in &steps {
+    for (step, snapshot) in steps.iter().step_by(volume(5, 1)) {
         let killed = tempfile::tempdir().expect("a directory");
         snapshot.write(killed.path());
         check(killed.path(), step);

@@ -141,13 +141,14 @@ const ALLOWED_IN_TESTS: [(&str, &str); 11] = [
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.
-const OUTSIDE: [&str; 8] = [
+const OUTSIDE: [&str; 9] = [
     "pelton-example-feed",
     "pelton-example-gateway",
     "pelton-example-jobs",
     "pelton-example-service",
     "pelton-overview",
     "pelton-tests",
+    "pelton-tidy",
     "pelton-benches",
     "pelton-fuzz",
 ];

@@ -22,8 +22,9 @@ use std::{
 /// Returns the workspace root.
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("tests/ is a folder of the workspace")
+        .ancestors()
+        .nth(2)
+        .expect("tests/tidy is a folder of the workspace")
 }
 
 /// A text file in the repository.

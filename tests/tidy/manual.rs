@@ -180,7 +180,7 @@ fn every_rust_block_is_compiled() {
     }
     assert!(
         read(root().join(BLOCKS)).text == expected,
-        "{BLOCKS} is out of date; run PELTON_UPDATE_MANUAL=1 cargo test --workspace --test tidy"
+        "{BLOCKS} is out of date; run PELTON_UPDATE_MANUAL=1 cargo test -p pelton-tidy"
     );
 }
 

@@ -4,6 +4,8 @@
 mod mappable;
 #[path = "../../../tests/skip.rs"]
 mod skip;
+#[path = "../../../tests/volume.rs"]
+mod volume;
 
 use std::path::Path;
 use std::process::Command;
@@ -28,6 +30,7 @@ fn run_in(dir: &Path, args: &str) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "measures for 30 s; the campaign `package` runs it"]
 fn it_prints_the_groups_and_rows_of_the_readme_and_leaves_no_files() {
     let (code, text) = run("");
     assert_eq!(code, Some(0), "{text}");
@@ -100,11 +103,12 @@ fn every_scene_passes_its_checks_and_has_ratios_ranges_and_cpu_time() {
     let Some(dir) = mappable::mappable_dir() else {
         return;
     };
-    let (code, table) = run_in(dir.path(), "all --rounds 1 --scale 0.002");
+    let scenes = volume::volume("plain", "all");
+    let (code, table) = run_in(dir.path(), &format!("{scenes} --rounds 1 --scale 0.002"));
     assert_eq!(code, Some(0), "{table}");
     let (_, names) = run("--list");
     assert!(names.contains("plain.stream"), "{names}");
-    for name in names.lines() {
+    for name in (names.lines()).filter(|it| scenes == "all" || it.starts_with(scenes)) {
         let start = format!("| {name} ");
         let lines = table.lines().filter(|it| it.starts_with(&start));
         let lines = Vec::from_iter(lines.map(|it| Vec::from_iter(it.split('|').map(str::trim))));

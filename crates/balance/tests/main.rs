@@ -3,3 +3,5 @@
 mod known_failures;
 mod properties;
 mod vectors;
+#[path = "../../../tests/volume.rs"]
+mod volume;

@@ -5,9 +5,12 @@ use pelton_balance::{
     simulate::{LoadChanges, Run, Scenario, run},
 };
 
-/// Seeds 42, 43 and 100 to 116, 300 clusters of each family: 11,400 in all.
+use crate::volume::volume;
+
+/// Seeds 42, 43 and 100 to 116, 300 clusters of each family: 11,400 in all. The quick volume
+/// has only the first two seeds, and so other counts.
 fn seeds() -> impl Iterator<Item = u64> {
-    [42, 43].into_iter().chain(100..=116)
+    [42, 43].into_iter().chain(100..volume(100, 117))
 }
 
 const CLUSTERS_PER_SEED: usize = 300;
@@ -171,7 +174,7 @@ fn lumpy_units_converge_and_every_gap_that_stays_is_reported() {
     let found = follow(Family::Lumpy);
     assert_eq!(
         (found.large_gaps, found.last_round),
-        (1080, 44),
+        volume((106, 42), (1080, 44)),
         "{found:?}"
     );
     assert!(found.rise < 1e-6, "{found:?}");
@@ -311,7 +314,7 @@ fn renumbering_the_shards_renumbers_the_plan_unless_shards_are_tied() {
             }
         }
     }
-    assert_eq!((compared, different), (11_042, 64));
+    assert_eq!((compared, different), volume((1_165, 9), (11_042, 64)));
 }
 
 #[test]
@@ -377,7 +380,10 @@ fn a_stale_report_is_neither_end_of_a_move() {
 #[test]
 fn multi_hit_acts_neither_early_nor_across_the_mean_and_leaves_gaps_that_pair_fill_closes() {
     let policy = named("multi-hit");
-    for (family, expected) in [(Family::Fine, 42), (Family::Lumpy, 1690)] {
+    for (family, expected) in [
+        (Family::Fine, volume(5, 42)),
+        (Family::Lumpy, volume(184, 1690)),
+    ] {
         let mut large_gaps = 0;
         for (what, shards) in clusters(family) {
             let run = run(&steady(shards), &policy, 0);

@@ -53,6 +53,9 @@ mod placement;
 mod retries;
 mod sealed;
 mod task;
+#[cfg(test)]
+#[path = "../../../tests/volume.rs"]
+mod test_volume;
 mod threads;
 mod volume;
 

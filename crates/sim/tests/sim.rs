@@ -127,6 +127,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs many seeds to reach its cases; the campaign `sim` runs it"]
     fn stored_tails_keep_confirmed_data_across_crashes() {
         // Only about one seed in fifteen tears a frame.
         let count = number("PELTON_SIM_SEEDS").unwrap_or(4 * SEEDS);

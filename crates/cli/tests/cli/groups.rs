@@ -5,6 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use crate::text;
+use crate::volume::volume;
 use crate::workloads::{bench, report};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/workloads");
@@ -30,7 +31,7 @@ fn number(report: &Value, path: &str) -> f64 {
 #[test]
 fn every_scenario_runs_and_so_does_the_file_that_it_prints() {
     let dir = tempfile::tempdir().unwrap();
-    for (name, flags) in [
+    let scenarios = [
         ("mix", ""),
         ("rtt", ""),
         ("throughput", "--shards 2"),
@@ -44,7 +45,8 @@ fn every_scenario_runs_and_so_does_the_file_that_it_prints() {
         ("key-churn", "--in-flight 2k --backlog 100KiB"),
         ("ack-holes", "--backlog 100KiB"),
         ("consumers", "--consumers 200 --keys 1k"),
-    ] {
+    ];
+    for (name, flags) in scenarios.into_iter().step_by(volume(3, 1)) {
         let file = bench(&dir, &format!("{name} --print-config")).stdout;
         fs::write(dir.path().join("file.toml"), file).unwrap();
         let [preset, printed] = [name, "run file.toml"].map(|what| {

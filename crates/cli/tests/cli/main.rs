@@ -18,6 +18,8 @@ mod simulate;
 mod skip;
 #[path = "../../../../tests/snapshot.rs"]
 mod snapshot;
+#[path = "../../../../tests/volume.rs"]
+mod volume;
 mod workloads;
 
 use std::{

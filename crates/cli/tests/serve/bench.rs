@@ -7,6 +7,8 @@ use std::process::Command;
 use pelton_testkit::{Server, binary};
 use serde_json::Value;
 
+use crate::volume::volume;
+
 /// Runs a benchmark against a new server, checks that nothing was lost and returns the report.
 fn bench(args: &[&str]) -> Value {
     let server = Server::start(&["--shards", "2"]);
@@ -32,7 +34,7 @@ fn bench(args: &[&str]) -> Value {
 
 #[test]
 fn bench_drives_the_server_and_verifies_every_message() {
-    bench(&["--duration", "4"]);
+    bench(&["--duration", volume("1", "4")]);
 }
 
 #[test]

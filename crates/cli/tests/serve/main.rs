@@ -60,5 +60,7 @@ mod startup;
 mod stats;
 mod termination;
 mod topics;
+#[path = "../../../../tests/volume.rs"]
+mod volume;
 mod warnings;
 mod watchers;

@@ -13,9 +13,8 @@ use super::{Log, Part, Record, Spills, Stream as _, export};
 use crate::error::{Error, Result};
 use crate::objects::Objects;
 use crate::retries::{PATIENCE, Request};
+use crate::test_volume::volume;
 
-#[path = "../../../../tests/volume.rs"]
-mod volume;
 /// Entries in a segment. Two segments are kept.
 const SEGMENT_ENTRIES: u64 = 4;
 
@@ -185,7 +184,7 @@ async fn contend(seed: u64, is_fenced: bool, coverage: &mut Coverage) -> Result<
 
 #[test]
 fn rival_owners_lose_nothing_that_was_acknowledged() {
-    let (mut coverage, seeds) = (Coverage::default(), volume::volume(400, 2_000));
+    let (mut coverage, seeds) = (Coverage::default(), volume(200, 2_000));
     for seed in 0..seeds {
         assert_eq!(
             run(contend(seed, true, &mut coverage)),

@@ -3,6 +3,7 @@ use pelton_shard::cluster::Directive;
 use super::*;
 use crate::membership::view::{Activity, DIRECTIVES_KEY, to_json};
 use crate::node::directives::amend;
+use crate::test_volume::volume;
 
 const SHARDS: u32 = 12;
 
@@ -40,7 +41,9 @@ fn loaded(load: f64, noise: f64, seed: u64) -> BTreeMap<u32, Activity> {
 
 #[test]
 fn a_new_node_takes_its_share_in_one_round_and_nothing_moves_back() {
-    for (load, noise, seed) in (0..50).flat_map(|seed| [(0.0, 5.0, seed), (70.0, 15.0, seed)]) {
+    for (load, noise, seed) in
+        (0..volume(5, 50)).flat_map(|seed| [(0.0, 5.0, seed), (70.0, 15.0, seed)])
+    {
         let (mut view, mut balancer) = (View::new("a".into(), Instant::now()), Balancer::default());
         view.beat("a", 0, loaded(load, noise, seed));
         let changes = assign(&view, SHARDS);
@@ -77,7 +80,7 @@ fn two_nodes(loads: &BTreeMap<u32, Activity>) -> (View, Balancer) {
 
 #[test]
 fn one_round_is_enough_although_the_shards_differ() {
-    for seed in 0..200 {
+    for seed in 0..volume(20, 200) {
         let loads = loaded(0.0, 60.0, seed);
         let (mut view, mut balancer) = two_nodes(&loads);
         for id in ["c", "d"] {
@@ -268,7 +271,7 @@ fn only_an_operator_moves_a_shard_with_messages_in_memory() {
 #[tokio::test(start_paused = true)]
 async fn random_loads_and_directives_move_messages_in_memory_only_on_request() {
     let (mut directed_moves, mut balancing_moves) = (0, 0);
-    for seed in 0..100 {
+    for seed in 0..volume(10, 100) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (mut cluster, capacity) = (Cluster::new(SHARDS, 0.0, seed), rng.u32(4..=SHARDS));
         let (mut nodes, mut pins, mut drained) = (1, BTreeMap::new(), Vec::new());
@@ -328,7 +331,7 @@ fn any_12_shards_in_a_row_are_spread_evenly() {
         (32, 2),
         (100, 2),
     ] {
-        for (seed, start) in (0..12).zip(starts.iter().cycle()) {
+        for (seed, start) in (0..volume(4, 12)).zip(starts.iter().cycle()) {
             let mut cluster = Cluster::new(shards, 8.0, seed);
             let check = |cluster: &mut Cluster, expected: &[usize]| {
                 for counts in (0..shards).map(|first| cluster.counts(first)) {
@@ -376,7 +379,7 @@ fn shards_that_have_just_started_do_not_count_as_idle() {
 
 #[test]
 fn no_node_gets_more_than_its_capacity() {
-    for seed in 0..50 {
+    for seed in 0..volume(10, 50) {
         let mut cluster = Cluster::new(SHARDS, 100.0, seed);
         cluster.add("a", 2);
         cluster.rounds(50);

@@ -178,17 +178,23 @@ pub(crate) const SEEDS_FULL: u64 = 10;
 
 /// Returns `factor` times `PELTON_SIM_SEEDS` seeds, or only `PELTON_SIM_SEED`. They start at
 /// `factor` times `PELTON_SIM_FIRST`, so that consecutive rounds of a campaign share none.
+///
+/// The quick [`volume`] is no search. Its two seeds only show that the test still works.
 pub(crate) fn seeds(factor: u64) -> Range<u64> {
-    seeds_or(volume(2, SEEDS_FULL), factor)
+    seeds_or(volume(2, factor * SEEDS_FULL), factor)
 }
 
-fn seeds_or(default: u64, factor: u64) -> Range<u64> {
-    let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
-    let first = number("PELTON_SIM_FIRST").unwrap_or(0);
-    let count = number("PELTON_SIM_SEEDS").unwrap_or(default);
+fn seeds_or(default_count: u64, factor: u64) -> Range<u64> {
+    let number = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|it| it.parse::<u64>().unwrap())
+    };
+    let first = factor * number("PELTON_SIM_FIRST").unwrap_or(0);
+    let count = number("PELTON_SIM_SEEDS").map_or(default_count, |it| factor * it);
     match number("PELTON_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => factor * first..factor * (first + count),
+        None => first..first + count,
     }
 }
 

@@ -13,6 +13,7 @@ use crate::common::{LONG, Random, check_cases, memory, small, until};
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 use crate::shared_tail::take_leased;
+use crate::volume::volume;
 
 fn compacted(durability: pelton::Durability) -> Fixture {
     let mut fixture = Fixture::new(durability);
@@ -295,7 +296,7 @@ fn random_updates_leave_the_same_table_as_a_map() {
         let (mut random, mut model) = (Random(seed), BTreeMap::new());
         let durability = [Memory, Memory, Synced][seed as usize % 3];
         let mut fixture = compacted(durability);
-        for round in 0..6 {
+        for round in 0..volume(2, 6) {
             for step in 0..random.below(600) {
                 let batch = Vec::from_iter((0..=random.below(3)).map(|index| {
                     let keys = if random.one_in(60) { 30 } else { 3 };

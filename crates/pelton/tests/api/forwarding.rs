@@ -17,6 +17,7 @@ use crate::common::{LONG, eventually, memory, small, subscribed};
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::snapshot::Stats;
+use crate::volume::volume;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -72,7 +73,11 @@ fn fill(topic: &Topic, count: u64, batch: usize, bytes: usize) {
 
 #[test]
 fn a_backlog_passes_three_stages_once_and_in_order() {
-    let workloads = [(20_000, 1, 8), (20_000, 10_000, 8), (100, 1, 20_000)];
+    let workloads = [
+        (volume(3_000, 20_000), 1, 8),
+        (20_000, 10_000, 8),
+        (100, 1, 20_000),
+    ];
     for (shards, durability) in [
         (1, Durability::Memory),
         (2, Durability::Memory),

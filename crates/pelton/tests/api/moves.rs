@@ -13,6 +13,7 @@ use pelton::{
 use crate::common::{LONG, eventually, receive, small, some_turns, subscribed};
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::volume::volume;
 
 /// The timeout of a migration that waits for its target.
 const MOVE_TIMEOUT_NS: u64 = 2_000_000_000;
@@ -62,7 +63,7 @@ fn migrations_under_load_deliver_each_message_once_in_order() {
 #[test]
 fn durable_migrations_under_load_deliver_each_message_once_in_order() {
     let (_directory, engine) = durable();
-    migrate_under_load(&engine, 20);
+    migrate_under_load(&engine, volume(6, 20));
 }
 
 #[test]

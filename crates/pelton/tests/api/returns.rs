@@ -12,6 +12,7 @@ use pelton_shard::broker::update;
 use crate::common::{LONG, eventually, small};
 use crate::fixture::{Fixture, letters};
 use crate::snapshot::Stats;
+use crate::volume::volume;
 
 fn policy() -> Policy {
     let dead_letter = Some(DeadLetter {
@@ -108,7 +109,8 @@ fn a_kill_during_a_return_gives_other_subscriptions_no_copy() {
         has_ended
     };
     for durability in [Written, Synced] {
-        assert!((0..200).any(|turns| ends_within(durability, turns)));
+        let mut kills = (0..200).step_by(volume(3, 1));
+        assert!(kills.any(|turns| ends_within(durability, turns)));
     }
 }
 

@@ -26,7 +26,7 @@ use pelton::{
     Producer, Receipt, RecvError, Topic, Verdict,
 };
 
-use crate::common::{LONG, Random, block_on, check_cases, eventually, submit_policy};
+use crate::common::{LONG, Random, block_on, check_seeds, eventually, submit_policy};
 use crate::failed::Failed;
 use crate::mappable::mappable_dir;
 use crate::snapshot::Stats;
@@ -41,13 +41,13 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 #[test]
 fn every_message_arrives_once_and_in_order_while_tails_open_and_close() {
-    check_cases(|seed| run(seed, false, tempfile::tempdir().unwrap().path()));
+    check_seeds(|seed| run(seed, false, tempfile::tempdir().unwrap().path()));
 }
 
 #[test]
 fn every_message_arrives_once_and_in_order_while_mapped_tails_open_and_close() {
     // A run on a disk takes longer, so there is one for every third seed.
-    check_cases(|seed| {
+    check_seeds(|seed| {
         if seed % 3 == 0
             && let Some(directory) = mappable_dir()
         {

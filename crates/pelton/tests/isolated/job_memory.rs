@@ -16,6 +16,7 @@ use std::time::Duration;
 use pelton::{Engine, InitialPosition, Message, Topic};
 
 use crate::in_own_process;
+use crate::volume::volume;
 
 const LIMIT: u64 = 64 << 20;
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -159,7 +160,11 @@ fn many_running_jobs_of_a_backlog_on_disk() {
         let builder = Engine::builder(directory.path()).memory_limit(LIMIT);
         let engine = builder.open().unwrap();
         let topic = open_topic(&engine);
-        MANY_RUNNING.send(&topic);
-        MANY_RUNNING.run(&topic);
+        let jobs = Jobs {
+            count: volume(MANY_RUNNING.count / 2, MANY_RUNNING.count),
+            ..MANY_RUNNING
+        };
+        jobs.send(&topic);
+        jobs.run(&topic);
     });
 }

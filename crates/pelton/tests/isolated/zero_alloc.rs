@@ -9,13 +9,16 @@ use crate::first_message::FirstMessage;
 use crate::volume::volume;
 use crate::{ALLOCATOR, in_own_process};
 
-const JOBS: u64 = 100_000;
 const BODY: [u8; 64] = [0x5a; 64];
 /// Messages sent before any is received.
 const BURST: u64 = 200;
 
+fn job_count() -> u64 {
+    volume(30_000, 100_000)
+}
+
 fn messages() -> u64 {
-    volume(200_000, 1_000_000)
+    volume(60_000, 1_000_000)
 }
 
 /// Counts allocations for [`messages`] in entries of `batch` messages. `receive` takes at least one
@@ -59,8 +62,9 @@ fn pooled(keys: u64, with: fn(SubscribeBuilder) -> SubscribeBuilder) -> Counted 
     let mut workers = vec![pool.unwrap(); 4];
     let mut producer = driver.run_until(topic.producer().begin()).unwrap();
     let mut now_ns = 0;
+    let bursts = job_count() / BURST;
     let mut transfer = || {
-        for _ in 0..JOBS / BURST {
+        for _ in 0..bursts {
             now_ns += 5_000_000;
             manual_clock.set_ns(now_ns);
             for key in (0..BURST).map(|it| [(it % keys) as u8]) {
@@ -165,8 +169,9 @@ fn sent(durability: Durability) -> Counted {
         .unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
     let sender = driver.run_until(topic.sender().begin()).unwrap();
+    let bursts = job_count() / BURST;
     let mut transfer = || {
-        for _ in 0..JOBS / BURST {
+        for _ in 0..bursts {
             (0..BURST).for_each(|_| drop(sender.send(BODY).unwrap()));
             while driver.run_once().items > 0 {}
             consumer

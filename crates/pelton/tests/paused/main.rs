@@ -3,7 +3,8 @@
 //! Each test repeats one call, and pauses it at another place each time. Meanwhile [another thread](world)
 //! sends, flushes, receives, acks and nacks, on the same handles and topic and on another topic of the shard.
 //! By default the places are a sample of those after atomic operations and system calls. With
-//! `PELTON_PAUSES=all`, which is meant for `--release`, they are all instructions.
+//! `PELTON_PAUSES=N`, which is meant for `--release`, they are one in N of all instructions, and
+//! `PELTON_SIM_FIRST` chooses which.
 #![cfg(target_arch = "x86_64")]
 #![expect(
     clippy::disallowed_types,
@@ -53,7 +54,7 @@ type Paused<'a> = &'a mut dyn FnMut(&mut dyn FnMut());
 
 /// Repeats `round` on the handles that `open` returns, until its call has no further place to pause at.
 fn check<H>(open: impl Fn(&World) -> H, round: impl Fn(&World, &mut H, Paused<'_>)) {
-    let sample = SAMPLE.into_iter().step_by(volume::volume(2, 1));
+    let sample = SAMPLE.into_iter().step_by(volume::volume(3, 1));
     check_at([Memory, Synced], sample, open, round);
 }
 
@@ -91,8 +92,9 @@ fn check_at<H>(
             }
             was_paused
         };
-        if std::env::var("PELTON_PAUSES").as_deref() == Ok("all") {
-            let mut tour = Tour::default();
+        if let Ok(stride) = std::env::var("PELTON_PAUSES") {
+            let seed = std::env::var("PELTON_SIM_FIRST").map_or(0, |it| it.parse().unwrap());
+            let mut tour = Tour::sample(stride.parse().unwrap(), seed);
             while !tour.is_over() {
                 pause_at(Place::Next(&mut tour));
             }
@@ -164,21 +166,24 @@ fn a_tour_pauses_in_each_pass_of_a_loop_and_on_each_path() {
         black_box(state).store(0, Relaxed);
     }
 
-    let (mut tour, mut seen, mut calls) = (Tour::default(), BTreeSet::new(), 0);
-    while !tour.is_over() {
-        let (pause, state) = (Pause::default(), AtomicU64::new(0));
-        calls += 1;
-        thread::scope(|scope| {
-            let other = scope.spawn(|| pause.during(|| state.load(Relaxed)));
-            let call = &mut || {
-                (1..black_box(4)).for_each(|it| black_box(&state).store(it, Relaxed));
-                if calls % 2 == 0 {
-                    detour(&state);
-                }
-            };
-            pause.run(Place::Next(&mut tour), PATIENCE, call).unwrap();
-            seen.extend(other.join().unwrap());
-        });
+    let (mut seen, mut calls) = (BTreeSet::new(), 0);
+    // Each of these tours has half of the places.
+    for mut tour in [7, 8].map(|seed| Tour::sample(2.try_into().unwrap(), seed)) {
+        while !tour.is_over() {
+            let (pause, state) = (Pause::default(), AtomicU64::new(0));
+            calls += 1;
+            thread::scope(|scope| {
+                let other = scope.spawn(|| pause.during(|| state.load(Relaxed)));
+                let call = &mut || {
+                    (1..black_box(4)).for_each(|it| black_box(&state).store(it, Relaxed));
+                    if calls % 2 == 0 {
+                        detour(&state);
+                    }
+                };
+                pause.run(Place::Next(&mut tour), PATIENCE, call).unwrap();
+                seen.extend(other.join().unwrap());
+            });
+        }
     }
     assert_eq!(seen, BTreeSet::from([0, 1, 2, 3, 4]));
 }
@@ -218,7 +223,7 @@ fn sender_store_that_writes_to_a_spool() {
     };
     check_at(
         [Written, Synced],
-        (0..=SAMPLE[SAMPLE.len() - 1]).step_by(volume::volume(3, 1)),
+        (0..=SAMPLE[SAMPLE.len() - 1]).step_by(volume::volume(7, 1)),
         |_| (),
         round,
     );

@@ -335,7 +335,7 @@ fn at_random_places(first_seed: u64, test: impl Fn(&Model, &mut Rng, (SegmentId,
         for _ in 0..if is_dense {
             super::volume::volume(8, 40)
         } else {
-            40
+            super::volume::volume(12, 40)
         } {
             let id = files[rng.below(files.len() as u64) as usize].id;
             let bytes = &model.disk.files[&id].cached;

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::num::NonZeroU64;
 
 use super::breakpoint::Breakpoint;
 
@@ -31,6 +32,9 @@ struct Visit {
 /// that is left over, and list new ones. Without breakpoints, they do all the work.
 #[derive(Debug, Default)]
 pub struct Tour {
+    /// The tour takes one place in this many, or all of them.
+    stride: Option<NonZeroU64>,
+    seed: u64,
     /// Whether each known place has had its pause.
     places: HashMap<Visit, bool>,
     /// The places that have yet to get a breakpoint.
@@ -45,6 +49,22 @@ pub struct Tour {
 }
 
 impl Tour {
+    /// Returns a tour of one place in `stride`. Any `stride` consecutive seeds together have all places.
+    #[must_use]
+    pub fn sample(stride: NonZeroU64, seed: u64) -> Tour {
+        Tour {
+            stride: Some(stride),
+            seed,
+            ..Tour::default()
+        }
+    }
+
+    fn includes(&self, visit: Visit) -> bool {
+        // Only the offset within a page is the same in every process.
+        let number = visit.address.cast_unsigned() % 4_096 + u64::from(visit.earlier);
+        self.stride.is_none_or(|it| number % it == self.seed % it)
+    }
+
     /// Returns whether the last calls have run only instructions that have had their pause.
     ///
     /// # Panics
@@ -91,6 +111,9 @@ impl Tour {
                 Visit { address, earlier }
             }
         };
+        if !self.includes(visit) {
+            return false;
+        }
         match self.places.get_mut(&visit) {
             Some(true) => false,
             Some(has_paused) => {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use pelton::{Engine, InitialPosition};
 
 use crate::harness::{Connection, Gateway, PATIENCE, SEGMENT_BYTES, order};
+use crate::volume::volume;
 
-const KILLS: usize = 120;
 const CLIENTS: u64 = 3;
 /// The orders that each client keeps unanswered.
 const WINDOW: u64 = 12;
@@ -141,7 +141,8 @@ fn every_order_takes_effect_exactly_once() {
     // The number of kills that left orders unanswered, and that left work for each stage.
     let mut hits = BTreeMap::<&str, usize>::new();
     let mut gateway = Gateway::start(dir.path());
-    for _ in 0..KILLS {
+    let kills = volume(48, 120);
+    for _ in 0..kills {
         run_and_kill(gateway, &mut clients, &mut random);
         let unanswered = clients.iter().any(|client| client.answered < client.sent);
         *hits.entry("clients").or_default() += usize::from(unanswered);
@@ -184,11 +185,11 @@ fn every_order_takes_effect_exactly_once() {
 
     let orders: u64 = clients.iter().map(|client| client.sent).sum();
     let duplicates: u64 = clients.iter().map(|client| client.duplicates).sum();
-    println!("{orders} orders, {duplicates} duplicates; of {KILLS} kills, these hit: {hits:?}");
-    assert!(hits["clients"] >= 100, "{hits:?}");
-    assert!(hits.values().all(|&kills| kills >= 10), "{hits:?}");
+    println!("{orders} orders, {duplicates} duplicates; of {kills} kills, these hit: {hits:?}");
+    assert!(hits["clients"] >= kills * 5 / 6, "{hits:?}");
+    assert!(hits.values().all(|&it| it >= kills / 12), "{hits:?}");
     assert!(
-        duplicates >= 100,
+        duplicates >= kills as u64 * 5 / 6,
         "only {duplicates} orders were stored but unanswered"
     );
 }

@@ -4,3 +4,5 @@
 mod clients;
 mod harness;
 mod kills;
+#[path = "../../../../tests/volume.rs"]
+mod volume;

@@ -6,6 +6,8 @@ use pelton_testkit::wait_until;
 
 use super::fixture::Fixture;
 
+use crate::volume::volume;
+
 /// Random entries of about 1 KiB, on few enough keys that most are superseded.
 fn entries(random: &mut fastrand::Rng, count: usize) -> Vec<String> {
     let entry = |_| {
@@ -55,7 +57,7 @@ fn the_view_survives_kills_and_moves_also_during_a_compaction() {
     let mut history = vec![];
     it.update("PUT", "t", "");
     it.compact("t");
-    for round in 0..6 {
+    for round in 0..volume(2, 6) {
         publish(&it, &entries(&mut random, 2_500), &mut history);
         let expected = model(&history);
         let backlog = |it: &Fixture| {
@@ -92,7 +94,7 @@ fn jobs_build_on_each_other_across_moves() {
     let (mut random, mut history) = (fastrand::Rng::with_seed(21), vec![]);
     it.update("PUT", "t", "");
     it.compact("t");
-    for count in [2_500, 1, 10, 2_500, 0, 100] {
+    for count in [2_500, 1, 10, volume(250, 2_500), 0, 100] {
         publish(&it, &entries(&mut random, count), &mut history);
         it.compact("t");
         assert!(it.view("t") == model(&history), "after {count}");

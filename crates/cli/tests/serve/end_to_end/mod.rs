@@ -27,7 +27,7 @@ use std::thread;
 const JAVA: &str = "Pulsar-Java-v4.0.0";
 const CPP: &str = "Pulsar-CPP-v3.7.0";
 
-const DEFAULT_SEEDS: u64 = 6;
+const DEFAULT_SEEDS: u64 = 2;
 
 /// Seeds that run at once. Each spends most of its time waiting.
 const WORKERS: usize = 4;

@@ -10,6 +10,8 @@ use serde_json::json;
 
 use super::{TokenServer, connect_with};
 
+use crate::volume::volume;
+
 const STEPS: u64 = 150;
 
 const ROLES: [&str; 3] = ["ann", "bob", "cy"];
@@ -271,7 +273,7 @@ fn a_role_does_and_sees_exactly_what_it_was_granted() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().expect(name));
     let first = number("PELTON_E2E_SEED").unwrap_or(0);
     let (mut closes, mut failed_logins) = (0, 0);
-    for seed in first..first + number("PELTON_E2E_SEEDS").unwrap_or(4) {
+    for seed in first..first + number("PELTON_E2E_SEEDS").unwrap_or(volume(2, 4)) {
         println!("PELTON_E2E_SEED={seed}");
         let mut world = World::new(seed);
         for step in 0..STEPS {

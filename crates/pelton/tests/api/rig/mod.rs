@@ -13,6 +13,7 @@
 //! | An action | A `Step`, and its arm in `steps/mod.rs` |
 //! | An outcome of a job | A `Fate`, also in `label.rs`, and its arm in `callback::job` |
 //! | A promise | A file in `check/` |
+//! | A seed that has failed | The call of [`regressions`] beside its preset |
 //!
 //! `PELTON_SIM_SEEDS=N` runs N seeds, or a few times as many for a preset that is quick.
 //! `PELTON_SIM_FIRST=N` chooses other seeds.
@@ -68,10 +69,17 @@ fn campaign(preset: Preset, factor: u64, required: &[&str]) {
     });
     let marks = reports.try_iter().fold(Marks::default(), Marks::merge);
     println!("{marks:?}");
-    // The seeds of `.ci/run loads` are known to reach every mark. Others can miss a rare one by
-    // chance.
+    // The seeds of the full volume are known to reach every mark. Others can miss a rare one.
     if seeds(1).start == 0 && seeds(1).end >= SEEDS_FULL {
         marks.check(required);
+    }
+}
+
+/// Runs the seeds with which a preset has found a fault of the engine.
+fn regressions(preset: Preset, seeds: &[u64]) {
+    for &seed in seeds {
+        println!("PELTON_SIM_SEED={seed}");
+        run(seed, preset, &mut Marks::default());
     }
 }
 

@@ -5,11 +5,11 @@ use pelton::Durability::{self, Memory, Synced, Written};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::simulation::Simulation;
 
-use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};
 use crate::rig::marks::Marks;
 use crate::rig::plan::{Limit, Plan, Rate, Style, SubPlan, TopicPlan, id_window};
 use crate::rig::step::{Ending, Fate, Form, Settle, Step};
+use crate::rig::{campaign, regressions};
 
 const STEPS: &[(usize, Step)] = &[
     (80, Step::Send(1)),
@@ -330,4 +330,12 @@ fn every_promise_holds_with_all_features() {
     ];
     required.retain(|it| !elsewhere.contains(it));
     campaign(|world, _| draw(world), 5, &required);
+}
+
+#[test]
+fn regression_seeds_pass() {
+    regressions(
+        |world, _| draw(world),
+        &[549_936_644_353, 549_936_644_713, 947_572_567_428],
+    );
 }

@@ -4,11 +4,11 @@ use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::{Exclusive, Shared};
 use pelton::simulation::Simulation;
 
-use crate::rig::campaign;
 use crate::rig::check::Checker;
 use crate::rig::dice::{Dice, ms};
 use crate::rig::plan::{Plan, Style, SubPlan, TopicPlan, id_window};
 use crate::rig::step::{Ending, Form, Step};
+use crate::rig::{campaign, regressions};
 
 fn draw(world: &Simulation, _: &mut Vec<Box<dyn Checker>>) -> Plan {
     let topic = TopicPlan {
@@ -78,4 +78,9 @@ fn streams_keep_every_promise_on_the_shared_tail() {
             "move",
         ],
     );
+}
+
+#[test]
+fn regression_seeds_pass() {
+    regressions(draw, &[329_961_987_355]);
 }

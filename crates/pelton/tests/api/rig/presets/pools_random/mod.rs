@@ -10,11 +10,11 @@ use pelton::SubscriptionKind::{KeyShared, Shared};
 use pelton::simulation::Simulation;
 
 use crate::common::check_seeds;
-use crate::rig::campaign;
 use crate::rig::check::{Backlog, Checker, Precedence, Reports, Retries, Timers, Turns};
 use crate::rig::dice::{Dice, ms};
 use crate::rig::plan::{Plan, Rate, Style, SubPlan, TopicPlan};
 use crate::rig::step::{Ending, Fate, Form, Settle, Step};
+use crate::rig::{campaign, regressions};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -304,4 +304,9 @@ fn keyed_jobs_keep_their_order_through_failures_timeouts_and_kills() {
         let kills = std::env::var("PELTON_POOL_KILLS").map_or(4, |it| it.parse().unwrap());
         kills::run(seed, kills);
     });
+}
+
+#[test]
+fn regression_seeds_pass() {
+    regressions(draw_steered, &[109_987_328_971]);
 }

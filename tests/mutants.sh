@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Breaks the code one line at a time and expects a test to notice. Each mutant of tests/mutants/*.txt must fail a
-# simulation within the seeds of `.ci/run simulations`. Those of the shard and the library must fail a test of the API.
+# simulation within the first 2,000 seeds. Those of the shard and the library must fail a test of the API.
 # `bash tests/mutants.sh [NAME...]` runs all or the named ones, and with CRATES="flow rings" those in these crates.
+# `--list` only prints their names.
 # They share one build, of a copy of the workspace that mutants_copy.py makes.
 # PROFILE=dev builds much sooner, but suits only mutants that an early seed catches.
 set -euo pipefail
@@ -57,7 +58,7 @@ try() { # NAME
   # Unlike 1, this status also ends xargs.
   binary=$(build_tests "$log") || exit 255
   began=$SECONDS
-  exec 3< <(exec env -C "$directory" PELTON_MUTANT="$1" "$PWD/tests/limit.sh" "$binary" --nocapture --test-threads=8 "${filters[@]}" 2>&1)
+  exec 3< <(exec env -C "$directory" PELTON_MUTANT="$1" "$PWD/tests/timeout.sh" 5m "$binary" --nocapture --include-ignored --test-threads=8 "${filters[@]}" 2>&1)
   tests_pid=$!
   while [[ -z $caught ]] && IFS= read -r -u 3 line; do
     echo "$line"
@@ -70,6 +71,8 @@ try() { # NAME
   [[ -n $caught ]] || fail /dev/null "$1 is not caught"
 }
 
+only_lists=false
+[[ ${1:-} != --list ]] || { only_lists=true && shift; }
 mkdir -p "$builds/logs"
 # Another run would change the copy under this one.
 exec 9>"$builds/lock"
@@ -81,6 +84,7 @@ while read -r name crate; do
 done <<<"$mutants"
 for name; do is_in "$name" "${chosen[*]}" || fail /dev/null "no mutant in ${CRATES:-any crate} is named $name"; done
 for crate in ${CRATES:-}; do is_in "$crate" "${crates[*]}" || fail /dev/null "no chosen mutant is in $crate"; done
+! $only_lists || exec printf '%s\n' "${chosen[@]}"
 cd "$builds/mutated-workspace"
 export -f fail choose_tests build_tests try
 # Some tests fail only after a timeout, so two mutants run at a time. timeout.sh passes a signal on to both.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Usage: tests/platforms.sh [PART...]
-# Tests Pelton for other platforms than the host's. A part is a function below. `.ci/run aarch64` installs the cross
-# compiler and qemu-user. That emulator has no io_uring, and does not show Arm's memory order.
+# Tests Pelton for other platforms than the host's. A part is a function below. `.ci/campaign unsafe aarch64` installs
+# the cross compiler and qemu-user. That emulator has no io_uring, and does not show Arm's memory order.
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/..")
 cd "$root"

@@ -6,8 +6,8 @@ on:
   pull_request:
   workflow_dispatch:
     inputs:
-      steps:
-        description: Steps of .ci/run, separated by spaces; empty for the default checks
+      campaign:
+        description: A campaign and its part, such as "cluster 2"; empty for .ci/run
         type: string
         default: ""
 
@@ -21,7 +21,7 @@ concurrency:
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 60
     # .ci/run installs Debian packages as root. The tests use io_uring, ptrace and mounts, which a container
     # may not use by default. Some keep data in /dev/shm, which has only 64 MiB by default.
     container:
@@ -32,10 +32,14 @@ jobs:
         shell: bash
     steps:
       - name: Prepare the container
-        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          # A campaign that passes makes a commit, which is not pushed.
+          git config --global user.name CI
+          git config --global user.email ci@localhost
       - uses: actions/checkout@v4
         with:
-          # Some steps build an earlier release from its commit.
+          # The history has the passes of campaigns, and the last release, which a campaign builds.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-go@v5
@@ -58,7 +62,8 @@ jobs:
           printf '%s\n' "$tools/bin" /usr/local/bin >>"$GITHUB_PATH"
       - name: Run the checks
         env:
-          STEPS: ${{ inputs.steps }}
+          CAMPAIGN: ${{ inputs.campaign }}
+          # No later run could continue on this machine.
+          PELTON_CI_LIMIT: 50m
         run: |
-          read -ra steps <<<"$STEPS"
-          .ci/run "${steps[@]}"
+          if [[ -z $CAMPAIGN ]]; then .ci/run; else .ci/campaign "$CAMPAIGN"; fi

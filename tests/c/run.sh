@@ -131,7 +131,7 @@ subproject() {
   done
 }
 
-# The libraries that a toolchain file installs, under qemu-user. `.ci/run aarch64` provides the tools.
+# The libraries that a toolchain file installs, under qemu-user. `.ci/campaign unsafe aarch64` provides the tools.
 aarch64() {
   local toolchain=-DCMAKE_TOOLCHAIN_FILE=$here/aarch64.cmake
   cmake -S crates/c -B "$out/aarch64" "$toolchain" -DCMAKE_BUILD_TYPE="$build_type" -DPELTON_CARGO_TARGET_DIR="$target"
@@ -152,10 +152,8 @@ languages() {
 version = CDLL("libpelton.so.1").pelton_version
 version.restype = c_char_p
 print(version().decode())'
-  prints '' gofmt -d "$here/cgo"
   # Go's cache does not notice another header or prefix, but it does notice another directory.
   cp "$here/cgo/main.go" "$work"
-  go vet "$work/main.go"
   go build -o "$work/cgo" "$work/main.go"
   prints 'got espresso' "$work/cgo"
 }

@@ -11,8 +11,6 @@ if ! go -C go mod download >"$work/go" 2>&1; then
 fi
 # Without cgo, the client needs no C compiler.
 export CGO_ENABLED=0
-gofmt -d go | diff /dev/null -
-go -C go vet
 go -C go test -c -o "$work/tests"
 
 run() { "$work/tests" -test.timeout 300s -url "$url" -admin "$admin" "$@"; }

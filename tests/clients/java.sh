@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The Java client against `pelton serve`, on one and on two shards.
+# The Java client against `pelton serve`, on one and on two shards. `java.sh lint` only compiles the tests.
 # shellcheck disable=SC2154 # common.sh sets the variables of the server.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -17,6 +17,7 @@ compile() { # [MAVEN_OPTION...]
 }
 
 compile
+[[ ${1:-} != lint ]] || exit 0
 
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost \
   -addext subjectAltName=IP:127.0.0.1,DNS:localhost -keyout "$work/key.pem" -out "$work/cert.pem" 2>"$work/openssl" ||

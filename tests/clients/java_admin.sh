@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Java's admin client, and a Spring Pulsar application that is started twice, against `pelton serve`.
+# `java_admin.sh lint` only compiles them.
 # shellcheck disable=SC2154 # common.sh sets the variables of the server.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -15,6 +16,7 @@ for project in admin spring; do
   javac -Xlint:all,-classfile,-path -Werror -proc:none -parameters -d "$work/$project" -cp "$(<"$work/$project.classpath")" \
     "java/$project"/*.java
 done
+[[ ${1:-} != lint ]] || exit 0
 
 run() { # PROJECT ARGUMENT...
   timeout 300 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$work/$1:$(<"$work/$1.classpath")" "${@:2}" \

@@ -11,7 +11,7 @@
 # `pair`, `pair_atomic` and the benchmarks need the examples pair_member and cluster_rates, built beside the binary.
 # The scenarios that end in `_off` need pelton-unsafe there, which build_unsafe.sh builds.
 # `rolling_upgrade` needs pelton-old there, which build_old.sh builds; PELTON_OLD names another path.
-# `late_step` and the scenarios of steps.py repeat each kill 20 times; TIMES names another number.
+# The scenarios of steps.py kill at each step, and then TIMES more (1) at steps that SEED draws. `late_step` runs TIMES times.
 # Missing programs are installed in the cache of tests/cache.sh.
 # NATS_SERVER, WEED, PROMTOOL and PYTHON (with pulsar-client and nkeys) name others.
 # Logs and histories are kept after a failure, or with KEEP=1.

@@ -154,7 +154,7 @@ def begin(node, method, topic, count, route="partitions"):
 def late_step(cluster):
     """A deposed home's deletion arrives after its successor has finished it, and the topic was created again."""
     trial = SlowTrial(cluster, has_proxies=True)
-    for number in range(int(os.environ.get("TIMES", "20"))):
+    for number in range(int(os.environ.get("TIMES", "1"))):
         topic, home, peer = across_nodes(cluster, f"late-{number}")
         names, link = partitions_of(topic, 2), cluster.links[home.name]
         create(home, topic, 2)

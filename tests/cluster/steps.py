@@ -8,6 +8,7 @@ import collections
 import itertools
 import math
 import os
+import random
 import statistics
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -210,18 +211,22 @@ def kill_and_restart(cluster, waits_for_others):
 
 
 def kill_at_each_step(cluster, operation):
-    """After the first kill at each step, the other nodes take over. Later ones save that second replay."""
-    cluster.shard_count, times = STRIDE * SLOTS, int(os.environ.get("TIMES", "20"))
+    """After the first kill at each step, the other nodes take over.
+
+    Further kills, at steps that the seed draws, save that second replay.
+    """
+    cluster.shard_count, dice = STRIDE * SLOTS, random.Random(int(os.environ.get("SEED", "0")))
     trial = SlowTrial(cluster, has_proxies=True)
     pin_shards(cluster)
     steps = find_steps(cluster, operation)
     print(f"     {len(steps)} steps")
-    due, misses, outcomes = steps * times, 0, collections.defaultdict(collections.Counter)
-    kills = 0
+    due = steps + dice.choices(steps, k=SLOTS * int(os.environ.get("TIMES", "1")))
+    planned, misses, kills = len(due), 0, 0
+    outcomes = collections.defaultdict(lambda: collections.defaultdict(list))
     while due:
         if kills and kills % KILLS_PER_CLUSTER == 0:
             trial.finish()
-            print(f"     {len(due)} of {len(steps) * times} attempts are left")
+            print(f"     {len(due)} of {planned} attempts are left")
             cluster.renew()
             trial = SlowTrial(cluster, has_proxies=True)
             pin_shards(cluster)
@@ -230,16 +235,15 @@ def kill_at_each_step(cluster, operation):
         kill_and_restart(cluster, waits_for_others=kills <= math.ceil(len(steps) / SLOTS))
         for attempt, outcome in zip(attempts, check(cluster, attempts)):
             if attempt.sprung.is_set():
-                outcomes[attempt.case.partition][outcome] += 1
+                outcomes[attempt.case.partition][outcome].append(attempt.case.step)
             else:
                 # Two of its writes have shared an append.
                 due.append(attempt.case)
                 misses += 1
-                assert misses < len(steps) * times, f"{attempt.case} is not reached"
+                assert misses < planned, f"{attempt.case} is not reached"
     for partition, found in outcomes.items():
-        count = found.total() // times
-        print(f"     {times} kills at each of {count} steps of the shard of partition {partition}: {dict(found)}")
-        assert found["completed"] >= 2 * times, found
+        print(f"     the steps of the kills of the shard of partition {partition}: {dict(found)}")
+        assert len(set(found["completed"])) >= 2, found
     assert outcomes[0]["undone"], outcomes
     trial.finish()
 

@@ -1,9 +1,10 @@
-//! Reports speed and memory figures against their targets: `.ci/run targets`.
+//! Reports speed and memory figures against their targets: `cargo bench --workspace --bench targets`.
 //!
 //! After all targets have run, the exit code is 1 if a step failed or a [`Resource`] bound was
 //! missed. A missed [`Timing`] bound is only printed.
 //!
-//! Arguments select targets by name, and `figures` selects all of [`TARGETS`]. `PELTON` is the path of the server binary.
+//! Arguments select targets by name. `figures` selects all of [`TARGETS`], and `resources` those with a
+//! [`Resource`] bound. `PELTON` is the path of the server binary.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::disallowed_methods,
@@ -43,6 +44,7 @@ use crate::bound::Verdict;
 type Measure = fn(&str) -> Option<f64>;
 
 const FIGURES: &str = "figures";
+const RESOURCES: &str = "resources";
 
 /// Name, upper bound and measurement.
 #[rustfmt::skip]
@@ -91,13 +93,17 @@ fn main() -> ExitCode {
     let names: Vec<_> = args.filter(|arg| !arg.starts_with('-')).collect();
     for name in &names {
         assert!(
-            name == FIGURES || TARGETS.iter().any(|it| it.0 == name) || sized::is_name(name),
+            [FIGURES, RESOURCES].contains(&&**name)
+                || TARGETS.iter().any(|it| it.0 == name)
+                || sized::is_name(name),
             "unknown target {name}"
         );
     }
     let mut failed = Vec::new();
     for &(name, bound, measure) in TARGETS {
-        let is_selected = names.is_empty() || names.iter().any(|it| it == name || it == FIGURES);
+        let is_resource = matches!(bound, Resource(_));
+        let selects = |it: &String| it == name || it == FIGURES || (is_resource && it == RESOURCES);
+        let is_selected = names.is_empty() || names.iter().any(selects);
         if is_selected && run(name, bound, measure).is_some_and(Verdict::fails_run) {
             failed.push(name);
         }

@@ -20,7 +20,7 @@ check_scripts() {
   python=$(python_with ruff==0.17.8 mypy==2.5.0)
   need_program shellcheck shellcheck
   files '*.py' "${excluded[@]}" | xargs -0r "$python" -m ruff check --no-cache --target-version py314
-  files 'benches/*.py' ':!*/test_*' | xargs -0 "$python" -m mypy --strict --cache-dir=/dev/null
+  files 'benches/*.py' ':!benches/*/test_*' | xargs -0 "$python" -m mypy --strict --cache-dir=/dev/null
   files '*.sh' .ci/{run,campaign} "${excluded[@]}" | xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR
 }
 
@@ -57,7 +57,7 @@ lint_javascript() (
 )
 
 # The comparison with other systems is a workspace of its own. No check runs it.
-campaign "lint peers" benches/peers ':!*.md'
+campaign "lint peers" benches/peers ':!benches/peers/README.md'
 lint_peers() {
   clippy --manifest-path benches/peers/Cargo.toml --all-targets --target-dir "${target:?}/peers/build"
   benches/peers/jvm/build.sh "$target/peers/jvm"
@@ -75,7 +75,8 @@ campaign "lint go" '*.go' tests/clients/go
 lint_go() {
   files '*.go' | xargs -0 gofmt -d | diff /dev/null -
   CGO_ENABLED=0 go -C tests/clients/go vet
-  CGO_CFLAGS=-I$PWD/crates/c/include go vet tests/c/cgo/main.go
+  # The program asks pkg-config for an installed library, of which only the header is needed here.
+  PKG_CONFIG=true CGO_CFLAGS=-I$PWD/crates/c/include go vet tests/c/cgo/main.go
 }
 
 campaign "lint java" tests/clients/java 'tests/clients/*.java'

@@ -6,8 +6,13 @@
 
 engine=(crates/{broker,codec,flow,metrics,ordered,pelton,rings,shard,storage,sys})
 
-# Selecting fewer packages, or no example, would change the features of dependencies and compile them again.
-build() { cargo build --workspace --locked --bins --examples; }
+# Provides the binary and the examples, and the programs with which scripts drive a server.
+build() {
+  need_test_programs
+  need_program openssl openssl
+  # Fewer packages, or no example, would change the features of dependencies and compile them again.
+  cargo build --workspace --locked --bins --examples
+}
 
 run_tests() { cargo nextest run --workspace --locked "$@"; }
 
@@ -18,7 +23,7 @@ build_optimized() { cargo test --profile campaign "${optimized[@]}" --no-run "$@
 
 run_optimized() { cargo nextest run --cargo-profile campaign "${optimized[@]}" "$@"; }
 
-at_full_size() { PELTON_FULL_LOADS=1 PROPTEST_CASES=256 "$@"; } # COMMAND...
+at_full_size() { PELTON_FULL_LOADS=1 "$@"; } # COMMAND...
 
 # Sets every variable from which a test takes its seeds.
 with_seeds() { # FIRST COUNT COMMAND...
@@ -32,11 +37,11 @@ search() { # ROUNDS SEEDS_PER_ROUND COMMAND...
   for ((round = 0; round < $1; round++)); do step with_seeds $((first + round * $2)) "${@:2}"; done
 }
 
-campaign core crates/{balance,broker,flow,ordered,rings,storage} tests/loom_mutants.rs ':(glob)benches/*.rs'
+campaign core crates/{balance,broker,cluster,flow,rings,storage} tests/loom_mutants.rs ':(glob)benches/*.rs'
 core() {
   need_nextest
   step loom
-  step at_full_size run_tests --lib --test balance --test wire
+  step at_full_size run_tests --lib --test balance
   step at_full_size run_tests --test paused
   # This runs each benchmark once, to check its result.
   step cargo test --workspace --locked --bench rings --bench dispatch --bench storage --bench histogram
@@ -54,7 +59,7 @@ rig() {
   need_test_programs
   build_optimized --test api --test isolated
   step at_full_size run_optimized --test api --test isolated
-  search 3 10 run_optimized --test api _random
+  search 3 10 at_full_size run_optimized --test api _random
 }
 
 campaign sim crates/{broker,flow,ordered,rings,sim,storage}
@@ -68,10 +73,9 @@ sim() {
 campaign server crates/{cli,client,commands,control,load,server} crates/broker/src/api 'tests/clients/tools.*' tests/kit
 server() {
   need_nextest
-  need_test_programs
   need_program tmux tmux
   build
-  step at_full_size run_tests --test serve --test cli --lib -E 'package(pelton-cli) + package(pelton-cluster)'
+  step at_full_size run_tests --test serve --test cli
   search 2 40 run_tests --test serve end_to_end security::random
   step bash tests/clients/tools.sh
 }
@@ -98,7 +102,10 @@ soak() {
 }
 
 # .ci/run has run these on io_uring.
-pread() { PELTON_DISK=pread run_tests --test api --test crash; }
+pread() {
+  PELTON_DISK=pread run_tests --test api
+  PELTON_DISK=pread at_full_size run_tests --test crash
+}
 
 # The bounds on memory, disk use and system calls. The timings that this prints mean nothing without optimization.
 disks_bounds() {
@@ -145,7 +152,7 @@ clients_2() {
 # Every fault under load, with the history checker.
 for part in 1 2 3 4; do campaign "cluster $part" crates/cluster crates/server/src/catalog tests/cluster; done
 cluster() {
-  need curl openssl util-linux
+  need util-linux
   bash tests/cluster/run.sh list >/dev/null
   bash tests/cluster/build_old.sh
   build
@@ -173,6 +180,7 @@ campaign package '*Cargo.toml' Cargo.lock deny.toml '*/build.rs' README.md packa
   crates/pelton/src/{api,lib.rs} crates/broker/src/probes.rs examples/bpftrace tests/clients/probes.sh
 package() {
   need_nextest
+  need_test_programs
   need_program systemd-analyze systemd
   need_program bpftrace bpftrace
   use install_conda cargo-deny=0.19.0 || use install_crate cargo-deny@0.19.0
@@ -211,7 +219,7 @@ unsafe_memory() {
   command -v cargo-fuzz >/dev/null || use install_crate cargo-fuzz@0.13.2
   step at_full_size run_tests --bins -E 'package(pelton-fuzz)'
   export RUSTC_BOOTSTRAP=1
-  search 1 100 sanitize
+  search 1 30 at_full_size sanitize
   # Full optimization would take longer to build than the targets run.
   export CARGO_TARGET_DIR=$target/fuzz CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_OPT_LEVEL=1
   cargo fuzz build --codegen-units 16

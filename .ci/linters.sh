@@ -32,7 +32,7 @@ clippy() {
 lint() { "lint_$1"; } # PART
 
 # The code that the features of the workspace's build leave out.
-campaign "lint features" crates/c/src/server "$(git grep -l 'not(feature' -- '*.rs' | xargs)"
+campaign "lint features" crates/{c/src/server,cli/src,commands} "$(git grep -l 'cfg.*feature' -- 'crates/*/src/*.rs' | xargs)"
 lint_features() {
   clippy -p pelton -p pelton-cli --no-default-features --features usdt
   clippy -p pelton-c --features server

@@ -1,7 +1,8 @@
 # shellcheck shell=bash
-# Knows which campaigns exist, and which are due. A pass is a trailer of a commit, so every clone has it:
+# Knows which campaigns exist, and which are due. A pass is a trailer of a commit, so every clone has it.
+# It names the commit that was tested:
 #
-#   Passed: cluster 2 (412 s, seed 7)
+#   Passed: cluster 2 on 00aaf66d5c1e (412 s, seed 7)
 #
 # A campaign is named here with its part, if it has several, as in "cluster 2".
 
@@ -14,32 +15,25 @@ campaign() { # NAME PATH...
   inputs[$1]=${*:2}
 }
 
-# Sets the array `paths`.
-paths_of() { read -ra paths <<<"${inputs[$1]}"; } # CAMPAIGN
-
-has_uncommitted_inputs() { # CAMPAIGN
-  local paths
-  paths_of "$1"
-  [[ -n $(git status --porcelain -- "${paths[@]}") ]]
-}
-
-# Prints why a campaign is due, or nothing if it is not.
+# Prints why a campaign is due, or nothing if it is not. The paths replace its own.
 #
-# If each fix made every campaign due again, a release could never settle. So a commit with the trailer
-# "Found-by: NAME" counts only for the campaign of that name, and for the linters.
-why_due() { # CAMPAIGN
-  local name=${1%% *} pass paths finder commit
-  paths_of "$1"
-  pass=$(git log -1 --format=%H --grep="^Passed: $1 (")
-  if [[ -z $pass ]]; then
-    echo "has never passed"
-  elif has_uncommitted_inputs "$1"; then
+# If each fix made every campaign due again, a release could never settle. So a commit whose trailer "Found-by" names a
+# campaign counts only for that one, and for the linters.
+why_due() { # CAMPAIGN [PATH...]
+  local name=${1%% *} paths=("${@:2}") tested any_name without_fixes=()
+  (($# > 1)) || read -ra paths <<<"${inputs[$1]}"
+  any_name=$(printf '%s\n' "${campaigns[@]}" "${campaigns[@]%% *}" | paste -sd '|')
+  [[ $name == lint ]] || without_fixes=(--invert-grep --grep="^Found-by: ($any_name)$")
+  tested=$(git log -1 --grep="^Passed: $1 on " --format='%(trailers:key=Passed,valueonly)' | sed -nE "s/^$1 on (\w+).*/\1/p")
+  if ! git cat-file -e "$tested" 2>/dev/null; then
+    echo "has no pass"
+  elif [[ -n $(git status --porcelain -- "${paths[@]}") ]]; then
     echo "has uncommitted changes"
   else
-    git log --format='%(trailers:key=Found-by,valueonly,separator=%x20)|%h %s' "$pass..HEAD" -- "${paths[@]}" |
-      while IFS='|' read -r finder commit; do
-        [[ -n $finder && " $finder " != *" $name "* && $name != lint ]] || echo "after $commit"
-      done | tail -1
+    {
+      git log -E --format='after %h %s' "${without_fixes[@]}" "$tested..HEAD" -- "${paths[@]}"
+      git log -E --format='after %h %s' --grep="^Found-by: ($name|$1)$" "$tested..HEAD"
+    } | tail -1
   fi
 }
 
@@ -51,7 +45,7 @@ due_parts() { # NAME
   done
 }
 
-# The commit is empty, even if other files are staged.
 record_pass() { # CAMPAIGN DETAILS
-  git commit --quiet --only --allow-empty --message "Record a pass of the campaign $1" --trailer "Passed: $1 ($2)"
+  git commit --quiet --allow-empty --message "Record a pass of the campaign $1" \
+    --trailer "Passed: $1 on $(git rev-parse --short=12 HEAD) ($2)"
 }

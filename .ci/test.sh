@@ -6,7 +6,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cp --parents .ci/{campaign,common.sh,install.sh,passes.sh,progress.sh} tests/{cache,timeout}.sh "$work"
 cd "$work"
-unset CARGO_TARGET_DIR PELTON_CI_SEED PELTON_CI_LIMIT "${!GIT_@}"
+unset CARGO_TARGET_DIR PELTON_CI_SEED PELTON_CI_LIMIT CI "${!GIT_@}"
 export GIT_CONFIG_GLOBAL=/dev/null GIT_{AUTHOR,COMMITTER}_NAME=test GIT_{AUTHOR,COMMITTER}_EMAIL=test@localhost
 
 echo 'campaign "lint a" a; lint() { :; }' >.ci/linters.sh
@@ -22,7 +22,7 @@ second() {
     # The parent is `timeout`, which takes this signal for the end of its time.
     slow) kill -ALRM $PPID && sleep infinity ;;
     fails) timeout 0.01 sleep infinity ;;
-    edits) echo >>a ;;
+    edits) echo >>b ;;
   esac
   note second
 }
@@ -41,7 +41,7 @@ same() { # FOUND EXPECTED
   [[ $1 == "$2" ]] || { echo ".ci/test.sh:${BASH_LINENO[-2]}: expected '$2', but found '$1'" >&2; exit 1; }
 }
 
-due() { same "$(.ci/campaign | cut -c-18 | xargs)" "$1"; } # CAMPAIGNS
+due() { same "$(.ci/campaign "${@:2}" | cut -c-18 | xargs)" "$1"; } # CAMPAIGNS [OPTION]
 
 runs() { # EXIT_CODE STEPS ARGUMENT...
   local status=0
@@ -70,16 +70,16 @@ echo edits >target/fate
 runs 0 second whole
 due "lint a whole halves 1 halves 2"
 
-# A pass is recorded once its inputs are committed, and takes no other change with it.
+# A pass is recorded only if no test could be skipped, and once every file is committed.
 rm target/fate
-runs 0 "first 8 second" whole
+git commit -qam change
+CI=false runs 0 "first 8 second" whole
+echo >>b
+PELTON_CI_SEED=9 runs 0 "first 9 second" whole
 due "lint a whole halves 1 halves 2"
 git commit -qam change
-touch other
-git add other
 runs 0 "" whole
-same "$(git log -1 --format='%(trailers:key=Passed,valueonly)' | sed 's/([0-9]* s/(/')" "whole (, seed 8)"
-same "$(git status --porcelain)" "A  other"
+same "$(git log -1 --format='%(trailers:key=Passed,valueonly)' | sed 's/([0-9]* s/(/')" "whole on $(git rev-parse --short=12 HEAD~) (, seed 9)"
 
 runs 0 "half 1" halves
 runs 0 "half 2" halves
@@ -92,9 +92,24 @@ same "$(.ci/campaign)" "no campaign is due"
 git clone -q . target/clone
 same "$(target/clone/.ci/campaign)" "no campaign is due"
 
-change a --trailer "Found-by: halves"
-due "lint a halves 1"
+# A pass that is moved behind a change does not cover it.
+git checkout -q -b side HEAD~
 change a
+git cherry-pick --allow-empty "$(git rev-parse '@{-1}')" >/dev/null
+due "lint a whole halves 1"
+git checkout -q -
+
+change a --trailer "Found-by: halves 2"
+due "lint a halves 2"
+due "lint a halves 2" --release
+change b --trailer "Found-by: whole"
+due "lint a whole halves 2"
+change .gitignore
+due "lint a whole halves 2"
+due "lint a whole halves 1 halves 2" --release
+change a --trailer "Found-by: no campaign"
+due "lint a whole halves 1 halves 2"
+runs 0 "half 2" halves 2
 due "lint a whole halves 1"
 echo >>b
 due "lint a whole halves 1 halves 2"

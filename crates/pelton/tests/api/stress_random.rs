@@ -26,12 +26,12 @@ use pelton::{
     Producer, Receipt, RecvError, Topic, Verdict,
 };
 
-use crate::common::{LONG, Random, block_on, check_seeds, eventually, submit_policy};
+use crate::common::{LONG, Random, block_on, check_cases, eventually, submit_policy};
 use crate::failed::Failed;
 use crate::mappable::mappable_dir;
 use crate::snapshot::Stats;
+use crate::volume::volume;
 
-const STEPS: usize = 20;
 /// Two threads that only send, and the one that takes the steps.
 const SENDERS: usize = 3;
 /// A payload starts with its sender and its number.
@@ -41,19 +41,23 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 #[test]
 fn every_message_arrives_once_and_in_order_while_tails_open_and_close() {
-    check_seeds(|seed| run(seed, false, tempfile::tempdir().unwrap().path()));
+    check_cases(|seed| run(seed, false, tempfile::tempdir().unwrap().path()));
 }
 
 #[test]
 fn every_message_arrives_once_and_in_order_while_mapped_tails_open_and_close() {
     // A run on a disk takes longer, so there is one for every third seed.
-    check_seeds(|seed| {
+    check_cases(|seed| {
         if seed % 3 == 0
             && let Some(directory) = mappable_dir()
         {
             run(seed / 3, true, directory.path());
         }
     });
+}
+
+fn steps() -> usize {
+    volume(6, 20)
 }
 
 fn run(seed: u64, is_mapped: bool, directory: &Path) {
@@ -221,7 +225,7 @@ fn run_pipeline<'s>(
         random,
         expired: 0,
     };
-    for _ in 0..STEPS {
+    for _ in 0..steps() {
         senders.iter().for_each(|(step, _)| step.send(()).unwrap());
         steps.take_one();
     }

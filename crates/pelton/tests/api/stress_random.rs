@@ -56,7 +56,7 @@ fn every_message_arrives_once_and_in_order_while_mapped_tails_open_and_close() {
     });
 }
 
-fn steps() -> usize {
+fn step_count() -> usize {
     volume(6, 20)
 }
 
@@ -225,7 +225,7 @@ fn run_pipeline<'s>(
         random,
         expired: 0,
     };
-    for _ in 0..steps() {
+    for _ in 0..step_count() {
         senders.iter().for_each(|(step, _)| step.send(()).unwrap());
         steps.take_one();
     }

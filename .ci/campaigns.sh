@@ -203,7 +203,7 @@ probes() {
 campaign "mutants 1" 'tests/mutants*' crates/sim
 campaign "mutants 2" 'tests/mutants*' crates/sim crates/pelton/tests/api/rig/{check,history}
 mutants() {
-  local crates=([1]="broker flow rings" [2]="pelton shard storage") all names
+  local crates=([1]="broker flow rings" [2]="pelton shard storage sys") all names
   all=$(CRATES=${crates[$1]} bash tests/mutants.sh --list)
   while read -ru 3 -a names; do step bash tests/mutants.sh "${names[@]}"; done 3< <(xargs -n 20 <<<"$all")
 }

@@ -28,6 +28,7 @@ choose_tests() { # NAME
   case $1 in
     mapped-*) filters=(tests::mapped_tail) evidence+='|^test .* FAILED$' ;;
     spools-*) filters=(tests::spools) evidence='^test .* FAILED$' ;;
+    margin-*) filters=(tests::margin) evidence='^test .* FAILED$' ;;
     extension-*) filters=(tests::extensions) evidence='^test .* FAILED$' ;;
     stored-*) filters=(tests::ids_and_attempts) ;;
     atomic-log-*) filters=(atomic_cuts) ;;

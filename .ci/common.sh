@@ -3,6 +3,9 @@
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CI=${CI:-true} PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH" RUST_BACKTRACE=1 PELTON=$target/debug/pelton
+# Many tests wait for a timer, a disk or another process. With one test for each CPU, the host would be half idle.
+: "${RUST_TEST_THREADS:=$((4 * $(nproc)))}"
+export RUST_TEST_THREADS NEXTEST_TEST_THREADS=$RUST_TEST_THREADS
 
 source .ci/install.sh
 source .ci/passes.sh

@@ -137,14 +137,12 @@ clients() {
 clients_1() {
   need_program chromium chromium
   need protobuf-compiler libssl-dev pkg-config
-  export PELTON_PEER=$target/debug/examples/library_peer
   bash tests/clients/rust.sh build
   local script
   for script in run service flex go rust; do step bash "tests/clients/$script.sh"; done
 }
 
 clients_2() {
-  export PELTON_SERVICE=$target/debug/examples/scraped_service
   local script
   for script in java java_admin apache_pulsar prometheus; do step bash "tests/clients/$script.sh"; done
 }
